@@ -1,5 +1,6 @@
 //! Partitions that share a few file handles for appending. An idle partition is *parked*: it closes
-//! its handle and reopens the file when needed. Only the number of open descriptors shows this.
+//! its handle and reopens the file when needed. Parking must have no visible effect other than
+//! fewer open descriptors.
 
 use std::cell::RefCell;
 use std::path::PathBuf;
@@ -159,7 +160,7 @@ fn ten_partitions_share_two_file_handles() {
                 check_log(log, sent, |_| true, &format!("seed {seed}, partition {number}")).await;
             }
             wait_for_io(platform).await;
-            // Read handles have a separate limit, so they are not counted.
+            // Subtract the read handles (`open_handles`), which have their own limit.
             let open = sim.disk().open_files() - shared.open_handles();
             assert!(open <= 2, "seed {seed}: {open} files");
             close_all(&logs).await;
@@ -221,7 +222,8 @@ fn appends_are_refused_without_data_loss_while_the_file_cannot_be_reopened() {
         wait_for_io(platform).await;
         let fault = Fault::fail(errno::EACCES).of(IoOp::Open).on("partitions/0/").for_ever();
         let fault = sim.disk().inject(fault);
-        // Partition 0 is parked, and its written data is not synced yet.
+        // Partition 0 has given up its file handle with data still unsynced, so a durable flush
+        // must reopen the file.
         let flushed = logs[0].flush(Ack::Durable).await;
         assert!(matches!(flushed, Err(AppendError::NoFile(_))), "{flushed:?}");
         let refused = append(&logs[0], &batch(3, &[1000]), Ack::Appended);

@@ -298,8 +298,8 @@ fn reopening_and_closing_leaves_segments_and_indexes_unchanged() {
     run(11, |platform| async move {
         let log = open(&platform, small_segments()).await;
         let mut rng = Rng::new(11);
-        // Several batches fit between two index entries, and the last batches come after the last
-        // entry.
+        // The batches are much smaller than the index step, so most of them, including the last
+        // few, have no index entry.
         for _ in 0..700 {
             append(&log, &random_batch(&mut rng, 4_000), Ack::Appended);
         }
@@ -402,8 +402,8 @@ fn a_closed_partition_refuses_appends_and_polls_and_holds_no_files() {
 
 #[test]
 fn the_poll_future_is_at_most_768_bytes() {
-    // The future is moved several times before it reaches a task, even if the poll is served from
-    // memory at once.
+    // The size matters because the future is copied each time it is moved on its way into a task,
+    // even if the poll is served from memory at once.
     let sim = Sim::new(77);
     sim.run(async {
         let log = open(sim.platform(), LogConfig::default()).await;

@@ -104,8 +104,8 @@ fn cached_read_handles_are_closed_when_descriptors_run_out() {
         fill(0..30).await;
         let kept = shared.open_handles();
         assert!(kept >= 30, "{kept} handles are kept");
-        // Reading a segment also needs a descriptor for its index. Handles in use must not be
-        // closed to provide it.
+        // Leave no descriptor free. Reading a segment needs a second descriptor for its index,
+        // which must be freed by closing an idle handle, not one that is in use.
         sim.disk().set_open_files_max(sim.disk().open_files());
         fill(30..100).await;
         assert!(shared.open_handles() > 20, "a few are closed, not all");

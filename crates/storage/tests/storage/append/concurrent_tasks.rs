@@ -10,8 +10,8 @@ use corelog_storage::{Ack, LogConfig};
 
 #[test]
 fn the_index_is_stored_by_one_task_at_a_time() {
-    // The index is stored by the timer that stores the durable mark, and also by a seal and by a
-    // close.
+    // Three tasks can write the index file: the periodic task that stores the durable mark, the one
+    // that seals a segment, and the one that closes the partition.
     for (seed, how) in ["seal", "close"].into_iter().enumerate() {
         let sim = Sim::new(seed as u64);
         let end = sim.run(async {
@@ -79,7 +79,8 @@ fn closing_a_poisoned_partition_waits_for_its_manifest_write() {
         append(&log, &batch(2, &[10]), Ack::Written);
         assert!(log.flush(Ack::Written).await.is_err());
         assert!(log.close().await.is_err());
-        // The reopened partition writes the same manifest slots.
+        // The reopened partition writes to the same manifest file, so it would race with a manifest
+        // write that the close had left in flight.
         let log = open(sim.platform(), LogConfig::default()).await;
         append_wait(&log, &batch(3, &[10]), Ack::Durable).await;
         log.close().await.unwrap();

@@ -1,4 +1,5 @@
-//! Logs with large offsets, up to `u64::MAX`. No offset may be stored in fewer than 64 bits.
+//! Logs with large offsets, up to `u64::MAX`. These tests detect code that truncates an offset to
+//! fewer than 64 bits.
 
 use std::time::Duration;
 

@@ -52,9 +52,9 @@ fn recovered_batches_are_synced_before_they_are_served_or_marked_durable() {
     }
 }
 
-/// Writes are delayed by different amounts, as when the rest of a short write follows late. A sync
-/// must not count for a write that is still in flight, and no append may be acknowledged because of
-/// such a sync.
+/// Writes get random delays, so they complete out of order. A sync does not cover a write that is
+/// still in flight when the sync begins, so it must not cause that write's appends to be
+/// acknowledged.
 #[test]
 fn a_durable_acknowledgement_waits_until_all_earlier_bytes_are_synced() {
     for seed in 0..30 {

@@ -34,8 +34,9 @@ fn the_end_offset_does_not_move_back_when_unreadable_bytes_become_readable() {
     }
 }
 
-/// The end offset does not move back even if recovery has no space to create the new segment,
-/// because polls may already have returned that offset.
+/// After unreadable data, recovery skips ahead to a new end offset and starts a segment there.
+/// Polls may return that offset even if the disk is too full to create the segment, so a later
+/// recovery must not choose a lower one.
 #[test]
 fn the_end_offset_does_not_move_back_when_segment_creation_lacks_space() {
     let killed = |seed| {

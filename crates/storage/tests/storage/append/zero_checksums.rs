@@ -70,8 +70,9 @@ fn a_frame_whose_checksum_is_zero_is_stored_and_recovered() {
     }
 }
 
-/// The number of messages per batch. At this input length, the two timestamps, which can be chosen
-/// freely, enter only one term of XXH3's sum.
+/// Chosen so that the batch checksum can be forced to 0. XXH3 sums one term per 16-byte chunk of
+/// its input. With six messages, the header's two timestamps form a chunk that overlaps no other,
+/// so they can be solved for the value that makes the hash 0.
 const MESSAGES_PER_BATCH: usize = 6;
 
 /// Builds a batch at `offset` whose two timestamps are chosen to make the batch checksum 0. Returns

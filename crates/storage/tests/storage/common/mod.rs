@@ -355,7 +355,8 @@ impl Answer for ReplySlot {
 /// A partition whose reply callbacks can be made to panic.
 pub type PanicTestLog = Partition<SimPlatform, ReplySlot>;
 
-/// Scrubs the whole log, and returns the numbers of damaged and of repaired copies.
+/// Scrubs the whole log, and returns how many segment copies were found damaged and how many were
+/// repaired.
 pub async fn scrub(log: &Log, bytes_per_second: u64) -> (u64, u64) {
     let (mut next, mut found) = (Some(0), (0, 0));
     while let Some(offset) = next {

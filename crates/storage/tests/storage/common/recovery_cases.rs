@@ -200,8 +200,9 @@ fn case_above_mark(row: &'static str) -> Option<RecoveryCase> {
                 ..builder.position_of(2).next_multiple_of(4096) + 1;
             assert!(sector.end < builder.position_of(3));
             let bad = Fault::fail(errno::EIO).of(IoOp::Read).on(file_name(&log_file(1)));
-            // The upper bound for the next offset assumes one message per 48 bytes, from the
-            // unreadable batch to the end of the data.
+            // Recovery must skip every offset that the unreadable data could hold. A frame takes at
+            // least 48 bytes, which bounds the number of messages from the unreadable batch to the
+            // end of the data.
             let most = 2 + (builder.position_of(4) - builder.position_of(2)) / 48;
             let case = builder.build(row, 4, 4, &[0, 1]).without_batch(2);
             let faults = vec![bad.over(sector).for_ever()];
@@ -270,7 +271,8 @@ fn case_without_mark(row: &'static str) -> Option<RecoveryCase> {
             builder.corrupt_manifest();
             builder.sim.disk().flip_bit(log_file(1), builder.position_of(3) + 300, 3).unwrap();
             let damage = &["Manifest", "Corrupt"];
-            // Only the damaged batch's own header shows that its offset is in use.
+            // The damaged batch is the last one and the manifest is corrupt, so recovery can learn
+            // only from that batch's header that offset 3 is taken.
             RecoveryCase { damage, ..builder.build(row, 3, 4, &[0, 1, 4]) }
         }
         "gap without a mark" => {
@@ -334,8 +336,8 @@ impl RecoveryCase {
     }
 
     /// Opens the log, kills the process and opens the log again. Each time, checks the served
-    /// batches, the next offset and the directory's contents. If the disk is `fresh` (no earlier
-    /// recovery attempt), also checks the first report's row and damage.
+    /// batches, the next offset and the directory's contents. If `is_first_recovery`, also checks
+    /// the recovery table row and the damage that the first open reports.
     pub fn check_recovery(&self, sim: &Sim, fresh: bool, what: &str) {
         let mut served = self.served.clone();
         sim.run(async {
@@ -378,8 +380,9 @@ impl RecoveryCase {
             let now = sim.disk().contents(log_file(*log)).unwrap();
             assert!(now.starts_with(bytes), "{what}: segment {log} is left as it is");
             let is_last = self.segments.last() == Some(log);
-            // Recovery restores a segment's length after rewriting it. If recovery is interrupted
-            // between the two steps, a few extra zeros remain.
+            // Without a valid manifest, recovery rewrites a segment in whole blocks and then
+            // truncates it to its original length. An interruption between the two steps leaves
+            // zero padding.
             let is_rewritten = !fresh && self.damage.contains(&"Manifest");
             let longer = &now[bytes.len()..];
             let zeros = longer.len() <= 4 * 4096 && longer.iter().all(|byte| *byte == 0);
@@ -423,11 +426,12 @@ impl RecoveryCase {
         let files = sim.disk().files().into_iter().filter(|path| path.starts_with(&dir));
         let (altered, names): (Vec<PathBuf>, _) =
             files.partition(|path| file_name(path).ends_with(".altered"));
-        // Check only cases without damage. After damage on a full disk, the durable mark can point
-        // to a segment that was never created, which also counts as an altered tail.
+        // Recovery writes an `.altered` file for a tail that no crash can explain. Count these
+        // files only in cases without damage: recovering from damage on a full disk can leave the
+        // durable mark in a segment that was never created, which also produces one.
         if self.damage.is_empty() {
-            // Every case that quarantines batches has a later segment. No crash leaves such a
-            // segment, so the tail counts as altered.
+            // Every case that quarantines batches has a stray segment beyond the end of the log. No
+            // crash leaves such a segment, so recovery writes an `.altered` file.
             assert_eq!(
                 altered.len(),
                 usize::from(!self.quarantined.is_empty()),

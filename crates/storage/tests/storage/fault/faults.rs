@@ -312,7 +312,8 @@ fn a_task_panic_poisons_the_partition_and_fails_pending_appends() {
         let opened = PanicTestLog::open(shared, default_place(), LogConfig::default()).await;
         let (log, _) = opened.unwrap();
         let admit = |tag| AdmittedBatch::admit(batch(tag, &[10])).unwrap();
-        // Reserve space first, so that the next two appends each get their own write.
+        // This first append allocates file space, so the next two need not wait for an allocation
+        // and each gets its own write.
         log.append(admit(0), Ack::Written, ReplySlot::Recording(Reply::default()));
         log.flush(Ack::Written).await.unwrap();
         log.append(admit(1), Ack::Written, ReplySlot::Panicking);

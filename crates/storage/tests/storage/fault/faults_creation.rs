@@ -50,8 +50,9 @@ fn partition_creation_can_be_retried_after_a_failure_at_any_step() {
     }
 }
 
-/// After a failed directory sync, a later successful sync proves nothing about the earlier entries.
-/// The entries, including those of subdirectories, are therefore created again.
+/// After a failed directory sync, a later successful sync does not guarantee that the entries
+/// created before the failure are durable. The next open therefore creates them again, including
+/// those of subdirectories.
 #[test]
 fn directory_entries_are_recreated_after_a_failed_directory_sync() {
     for nth in 1..30 {

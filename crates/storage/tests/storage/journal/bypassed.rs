@@ -25,7 +25,8 @@ pub(crate) fn kill_and_damage(sim: &Sim, sizes: &[usize], damaged: &[usize]) -> 
         head.get_or_insert_with(|| {
             sim.disk().contents(JOURNAL_FILE).unwrap()[..JOURNAL_RING_AT as usize].to_vec()
         });
-        // Wait until the partition stops bypassing the journal.
+        // After a large batch, the partition bypasses the journal for a while. Wait until it uses
+        // the journal again.
         shard.sleep(1_500);
     }
     let end =

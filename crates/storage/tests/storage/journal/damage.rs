@@ -9,8 +9,8 @@ use corelog_storage::{Ack, AppendError, From, OpenDamage, PollError};
 use super::shard::{JOURNAL_FILE, RING_BYTES, ShardSetup, TestShard};
 use crate::common::*;
 
-/// Kills the process, flips a bit in the journal at `byte`, and restarts. Unlike a power cut, a
-/// kill keeps the journal's unsynced groups.
+/// Kills the process, flips a bit in the journal at position `byte`, and restarts. Unlike a power
+/// cut, a kill keeps the journal's unsynced writes.
 fn restart_with_bit_flip<'a>(sim: &Sim, shard: TestShard<'a>, byte: u64) -> TestShard<'a> {
     shard.restart(|| {
         sim.disk().process_kill(1);
@@ -19,7 +19,7 @@ fn restart_with_bit_flip<'a>(sim: &Sim, shard: TestShard<'a>, byte: u64) -> Test
 }
 
 /// Returns two partitions with offsets 0 and 1 synced, and offsets 2 to 4 only written. Each offset
-/// is in its own journal group.
+/// is in its own journal group (the records that share one write).
 fn partly_synced_shard(sim: &Sim) -> TestShard<'_> {
     let mut shard = ShardSetup::new(2).start(sim);
     shard.append_rounds(2, 0..2, 100);
@@ -84,8 +84,9 @@ fn later_damage_to_the_journal_does_not_bring_quarantined_batches_back() {
         assert_eq!(shard.reports[0].damage, []);
         assert_eq!(shard.reports[0].quarantined, kept);
         shard.check_all();
-        // The torn write that recovery recorded applies only to the old journal. In the next
-        // journal, the same damage leaves a gap.
+        // Recovery noted that the old journal's records from offset 3 on are torn. That note must
+        // not apply to a new journal: there, a damaged synced record loses only its own batch and
+        // does not truncate the partition.
         shard.replace_journal();
         shard.append_rounds(4, 0..2, 100);
         let byte = shard.payload_position(0, 4);
@@ -108,7 +109,8 @@ fn offsets_lost_before_a_recorded_torn_write_are_not_reused() {
     let mut shard = restart_with_bit_flip(&sim, shard, torn).restart(|| {
         sim.disk().process_kill(1);
         sim.disk().lift(fault);
-        // A failed write may have stored any of its sectors.
+        // The failed write may still have stored some sectors. Remove them, so that the journal
+        // holds the only copy of the batches.
         sim.disk().truncate(&segment, 0).unwrap();
         sim.disk().overwrite(JOURNAL_FILE, synced, &[7; 8]).unwrap();
     });
@@ -224,7 +226,8 @@ fn assert_read_only_until_accepted<'a>(
             let errors = shard.try_append_round(victim..victim + 1, 100);
             let [error @ AppendError::Poisoned(_)] = &errors[..] else { panic!("{errors:?}") };
             assert!(error.to_string().contains(JOURNAL_FILE), "{error}");
-            // Reopening does not accept the loss.
+            // Reopening the partition does not count as accepting the data loss, so it stays
+            // read-only.
             let (log, report) = shard.run(shard.logs[victim].reopen()).unwrap();
             assert!(report.read_only && log.fault().is_some());
             shard.logs[victim] = log;

@@ -88,7 +88,8 @@ fn a_flush_succeeds_if_only_a_later_journal_group_fails() {
     sim.disk().inject(group_write_fault().on(JOURNAL_FILE).for_ever());
     // Stall the drains, because a drain would also complete the flush.
     let drains = sim.disk().inject(Fault::stall().on(".log").for_ever());
-    // This append's group waits for the sync that makes partition 0's batch durable.
+    // This durable append triggers the delayed sync, which covers partition 0's batch. Its own
+    // journal write fails.
     let lost = shard.send(1..2, &[100], Ack::Durable);
     shard.sleep(10);
     assert_eq!(shard.logs[0].watermarks().durable(), 0);
@@ -344,8 +345,8 @@ fn the_sync_of_a_segment_roll_does_not_mask_a_failed_sync() {
     sim.disk().inject(Fault::delay(Duration::from_secs(2)).of(IoOp::SetLen).on(".log"));
     sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Sync).on(".log"));
     let mut sent = shard.send(0..1, &[100], Ack::Written);
-    // The partition stops bypassing the journal during the roll, and switching to the journal needs
-    // a sync.
+    // While the delayed roll is in progress, the partition stops bypassing the journal. Before it
+    // journals the next append it must sync its segment, and that is the sync that fails.
     shard.sleep(1_500);
     sent.extend(shard.send(0..1, &[100], Ack::Written));
     shard.sleep(1_500);

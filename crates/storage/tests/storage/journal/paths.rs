@@ -28,8 +28,8 @@ fn appends_to_many_partitions_share_one_journal_write_and_sync() {
         let mut setup = ShardSetup::new(64);
         setup.config.enforce_fsync = enforce_fsync;
         let mut shard = setup.start(&sim);
-        // Warm up: the first durable group also makes the journal zero-fill the space after that
-        // group.
+        // Warm up first. The journal's first durable write also zero-fills the space after it, and
+        // that extra write must not be counted below.
         shard.append_round(0..64, &[100], ack);
         sim.disk().clear_trace();
         shard.append_round(0..64, &[100], ack);

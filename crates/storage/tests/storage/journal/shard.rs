@@ -210,7 +210,8 @@ impl<'a> TestShard<'a> {
     }
 
     /// Waits for the replies, adds the acknowledged batches to the models, and returns the errors.
-    /// It waits long enough that the next append does not count as part of the same burst.
+    /// It always sleeps at least once, so that consecutive appends do not look like a burst, which
+    /// would bypass the journal.
     pub(super) fn await_replies(&mut self, sent: Vec<PendingAppend>) -> Vec<AppendError> {
         let all_replied = |_| {
             self.sleep(5);

@@ -70,8 +70,9 @@ fn a_failed_directory_sync_during_an_offset_store_poisons_the_partition() {
     });
 }
 
-/// A larger table replaced the file, but the directory could not be synced for lack of a
-/// descriptor. The next, smaller table must not be written into slots of the wrong length.
+/// The offsets file grows by being replaced with one that has larger slots. Here the rename
+/// succeeds, but the directory sync fails for lack of a descriptor. When the table later shrinks,
+/// it must not be written to the new file with the old slot length.
 #[test]
 fn the_offsets_file_is_recreated_after_a_partly_failed_growth() {
     let sim = Sim::new(15);
@@ -202,8 +203,9 @@ fn the_first_message_after_reopening_is_served_before_it_is_written() {
     }
 }
 
-/// The partition must be poisoned at once. Otherwise, a segment roll that completed during the
-/// cleanup would wrongly treat its new directory entry as durable.
+/// A failed offset store cleans up its temporary file. The partition must be poisoned before that:
+/// otherwise a segment roll that completed during the cleanup would wrongly treat its new directory
+/// entry as durable.
 #[test]
 fn a_failed_directory_sync_poisons_the_partition_before_the_offset_store_cleans_up() {
     let sim = Sim::new(14);

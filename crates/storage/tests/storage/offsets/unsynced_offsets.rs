@@ -111,8 +111,9 @@ fn offsets_found_at_startup_become_durable_within_a_second_or_on_close() {
     }
 }
 
-/// The next store overwrites the only slot that is certain to survive a power cut. The offsets
-/// found at startup must be durable before that write begins.
+/// The offsets file has two slots, written alternately. The killed process left the newer one
+/// unsynced, so the next store overwrites the only durable one. The newer slot must be synced
+/// before that write begins.
 #[test]
 fn a_power_cut_during_the_first_store_keeps_the_old_or_new_offset() {
     for (number, sim) in sims_killed_during_store().iter().enumerate() {
@@ -176,8 +177,8 @@ fn segments_are_deleted_only_below_durable_consumer_offsets() {
             log.close().await.unwrap();
         });
     }
-    // The same holds for offsets stored in this run. While they cannot be made durable, the
-    // previous offset applies.
+    // Offsets stored since startup also allow deletion only once they are durable. Until then, the
+    // previous durable offset limits which segments are deleted.
     let sim = Sim::new(1);
     sim.run(async {
         let log = open(sim.platform(), small_segments()).await;

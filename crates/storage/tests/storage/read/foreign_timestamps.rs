@@ -415,7 +415,8 @@ fn retention_treats_an_unreadable_batch_as_written_at_startup() {
             sim.clock().sleep(HOUR - MINUTE).await;
             assert_eq!(log.retain(rule).await.unwrap().segments, 0, "{damaged}");
             sim.clock().sleep(MINUTE).await;
-            // The next segment, which this pass scans, is deleted too.
+            // Two segments are deleted: the one with the bad batch, and the next, which this
+            // retention pass scans and finds expired.
             assert_eq!(log.retain(rule).await.unwrap().segments, 2, "{damaged}");
             log.close().await.unwrap();
         });

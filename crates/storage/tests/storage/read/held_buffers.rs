@@ -138,8 +138,8 @@ fn an_idle_partition_holds_no_buffers_beyond_the_cache_budget() {
     }
 }
 
-/// Two polls need the same range of a file and share one read. When that read fails, the poll that
-/// did not start it runs first.
+/// Two polls need the same range of a file and share one read. When that read fails, the test
+/// resumes the poll that joined the read before the poll that started it.
 #[test]
 fn polls_that_share_a_failed_read_retry_it_or_return_its_error() {
     for (times, fails) in [(1, false), (u64::MAX, true)] {

@@ -246,8 +246,9 @@ fn a_bit_flipped_during_read_ahead_is_neither_served_nor_cached() {
                 next = at;
             }
             assert_eq!(sim.disk().hits(fault), 1);
-            // No error is returned if the poll could serve the intact batches before the flip, or
-            // if the flipped bit was in the part of a block that belongs to the previous batch.
+            // `errors` can be 0. A poll that has already collected intact batches returns those
+            // instead of the error. Also, reads are block-aligned, so the flip may hit bytes before
+            // the first batch that the read was for.
             assert!(log.stats().corrupt_reads <= 1 && errors <= log.stats().corrupt_reads);
         });
     }
@@ -465,8 +466,8 @@ fn a_cached_window_is_not_used_for_data_written_after_it_was_read() {
             }
         }
         assert!(log.stats().disk_read_bytes > 0);
-        // Using a cached window beyond its end would look like damage, and the poll would stop
-        // early.
+        // If a poll used the cached copy of a partly filled block for batches appended later, they
+        // would fail verification and count as corrupt reads.
         assert_eq!(log.stats().corrupt_reads, 0);
     });
 }

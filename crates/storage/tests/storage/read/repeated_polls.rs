@@ -154,7 +154,7 @@ fn a_failed_first_append_does_not_affect_later_appends() {
                     true => log.reopen().await.unwrap().0,
                     false => log,
                 };
-                // An append whose reply is dropped.
+                // The batch must be stored even though nobody waits for its reply.
                 drop(append(&log, &batch(2, &[50]), Ack::Durable));
                 let bytes = batch(3, &[60]);
                 let appended = append_wait(&log, &bytes, Ack::Durable).await;

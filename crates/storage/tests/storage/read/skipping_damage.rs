@@ -55,7 +55,8 @@ fn reading_resumes_right_after_a_single_damaged_batch() {
     }
 }
 
-/// Either the header or the frames of a damaged batch show where the next batch begins.
+/// A reader finds the end of a damaged batch from its header if the payload is damaged, and from
+/// its frames if the header is damaged.
 #[test]
 fn intact_batches_between_two_damaged_ones_are_served() {
     const COUNT: u64 = 30;

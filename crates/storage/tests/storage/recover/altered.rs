@@ -15,7 +15,7 @@ struct KilledPartition {
     config: LogConfig,
     manifest: Vec<u8>,
     log: Vec<u8>,
-    /// The start position of the second batch. `end` is its end position.
+    /// The position in the segment at which the second batch starts.
     start: usize,
     end: usize,
 }

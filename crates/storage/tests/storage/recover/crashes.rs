@@ -1,8 +1,9 @@
 //! Kills and power cuts at any moment. Acknowledged batches survive, and offsets and timestamps
 //! keep increasing.
 //!
-//! The oracle knows only the contract. It keeps a list of acknowledged batches, and checks that
-//! they are present, in order, gap-free and byte-identical.
+//! The test oracle relies only on the documented durability guarantees, not on the implementation.
+//! It keeps a list of acknowledged batches, and checks that they are present, in order, gap-free
+//! and byte-identical.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -210,7 +211,7 @@ fn run_crash_cycles(seed: u64, count: usize) {
     }
 }
 
-/// Returns the seeds to test. Long campaigns set `CORELOG_SEEDS` to get more.
+/// Returns the seeds to test. Set `CORELOG_SEEDS` to a larger count for a longer test run.
 fn seeds() -> std::ops::Range<u64> {
     std::env::var("CORELOG_SEEDS")
         .ok()

@@ -221,7 +221,8 @@ fn manually_deleted_segments_are_reported_as_damage() {
         assert_eq!((offsets[0], damages), (segments[1], vec![(segments[1], 0)]));
         log.close().await.unwrap();
     });
-    // Delete the newest segment. The mark refers to its offsets, so they must never be reused.
+    // Delete the newest segment. The durable mark shows that its offsets were assigned, so they
+    // must never be reused.
     sim.disk().delete(log_file(*segments.last().unwrap())).unwrap();
     sim.run(async {
         let (log, report) = try_open(sim.platform(), small_segments()).await.unwrap();
@@ -486,8 +487,8 @@ fn a_whole_batch_with_an_implausible_offset_is_quarantined() {
     let bytes = sim.disk().contents(log_file(0)).unwrap();
     let len = 256 + 48 + 500;
     let last = &bytes[9 * len..10 * len];
-    // Of the eight batches in between, only 310 bytes remain. That is enough for at most six
-    // messages.
+    // Keep the first and the last batch, with only 310 bytes between them. Those bytes could hold
+    // at most six messages, but the last batch's offset implies eight.
     sim.disk().put(log_file(0), &[&bytes[..len + 310], last].concat()).unwrap();
     sim.run(async {
         let (log, report) = try_open(sim.platform(), LogConfig::default()).await.unwrap();
@@ -532,14 +533,15 @@ fn a_batch_after_a_missing_one_is_quarantined_or_keeps_its_offsets() {
     }
 }
 
-/// A valid batch that starts at the damage, or too soon after it to be part of a payload, cannot
-/// have been forged by a producer. Its offsets and those of later batches are not reused, however
+/// Recovery distrusts a batch found after damage, because a producer could have embedded it in a
+/// payload. That is impossible if it starts less than 304 bytes (a batch header and a frame header)
+/// after the damage begins. Its offsets and those of later batches are then not reused, however
 /// many batches before it are missing.
 #[test]
 fn offsets_of_whole_batches_are_not_reused_after_a_large_gap() {
     let len = 256 + 48 + 500;
-    // The batch is preceded by nothing, by part of a batch, or by a duplicate of a whole batch. The
-    // batch after it is damaged or intact.
+    // Batches 1 to 56 are replaced by `before` bytes: nothing, part of batch 0, or a whole copy of
+    // it. Batch 58 is damaged or intact.
     for (before, damaged) in [0, 1, 303, len].into_iter().flat_map(|n| [(n, false), (n, true)]) {
         let sim = Sim::new(1);
         fill_and_kill(&sim, LogConfig::default(), &[500; 60]);

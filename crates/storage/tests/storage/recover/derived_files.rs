@@ -13,8 +13,6 @@ use corelog_io::{Clock, IoOp};
 use corelog_storage::{Ack, From, LogConfig, MANIFEST_FILE, OpenDamage, PollError, SharedLimits};
 use corelog_testkit::campaign_seeds;
 
-/// Returns a configuration with small index steps and segments. `open_without_cache` disables the
-/// cache, so every lookup reads the files.
 fn config() -> LogConfig {
     LogConfig { index_step: 4096, ..small_segments() }
 }
@@ -97,8 +95,9 @@ fn a_log_without_indexes_or_manifest_is_recovered_from_its_batches() {
     assert!(files_ending_with(&sim, ".index") == original, "made again, byte for byte");
 }
 
-/// The files come from a backup or a rolled-back file system. Since they were copied, the log has
-/// grown and the segment that they describe has been trimmed.
+/// Old copies of the index and the manifest come back, as from a backup or a rolled-back file
+/// system. Since they were copied, the log has grown and the segment that they describe has been
+/// trimmed.
 #[test]
 fn an_outdated_index_or_manifest_loses_no_batch_or_offset() {
     for (old_index, old_manifest) in [(true, false), (false, true), (true, true)] {
@@ -292,7 +291,8 @@ fn zeros_in_an_index_do_not_change_a_segments_last_timestamp() {
 fn a_damaged_timestamp_in_an_index_does_not_postpone_expiry() {
     let sim = Sim::new(7);
     let model = sim.run(fill_and_close(sim.platform(), config(), &[7_000; 400]));
-    // The position of the second highest byte of the last entry's timestamp.
+    // An entry ends with an 8-byte timestamp and an 8-byte position, so this is the second most
+    // significant byte of the last entry's timestamp.
     let byte = sim.disk().contents(index_file(0)).unwrap().len() as u64 - 10;
     sim.disk().flip_bit(index_file(0), byte, 6).unwrap();
     let first = sim.run(async { open(sim.platform(), config()).await.sealed_segments().await[0] });

@@ -177,7 +177,8 @@ fn an_unreadable_manifest_slot_counts_as_damaged_and_is_rewritten() {
         let (manifest, _) = current_manifest(&bytes);
         assert_eq!((manifest.incarnation, manifest.mark.next_offset), (3, 3));
         if lost {
-            // Both slots were rewritten, so the lost manifest cannot reappear if either is damaged.
+            // Recovery must have rewritten both slots, with sequence numbers that start over.
+            // Otherwise, damage to one slot would bring back the old manifest from the other.
             for slot in [0, SLOT_LEN] {
                 let mut torn = bytes.clone();
                 torn[slot + 100] ^= 1;

@@ -1,5 +1,6 @@
-//! The process is killed while it creates or adopts a partition, before the manifest or the
-//! directory entries are durable.
+//! The process is killed while it writes a partition's first manifest, before the manifest or the
+//! directory entries are durable. The partition is either new or being *adopted*: taken over from
+//! another server, which left segments but no manifest.
 
 use std::time::Duration;
 
@@ -38,7 +39,7 @@ fn a_manifest_that_is_only_in_the_page_cache_is_written_again() {
 }
 
 /// A log written by another server has an unsynced directory entry. The process is killed at each
-/// step of adopting that log. Later, the power fails after a durable append.
+/// step of opening that log for the first time. Later, the power fails after a durable append.
 #[test]
 fn log_and_manifest_survive_a_power_cut_after_a_killed_adoption() {
     let (mut nth, mut was_halted) = (0, true);

@@ -2,8 +2,8 @@
 //! of the next startup. The third startup must produce the same log, damage and quarantined files
 //! as an uninterrupted one, and they must survive a power cut.
 //!
-//! By default, each pair of steps is tested with one pair of faults. The full test campaign uses
-//! all pairs.
+//! By default, each pair of steps is tested with only one pair of `Interruption` kinds, to save
+//! time. An exhaustive run (see `campaign_size`) uses all 16 pairs.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -235,8 +235,8 @@ fn check_all_step_pairs(kind: &str, pairs: usize) -> Result<(), String> {
         .flat_map(|nth| INTERRUPTIONS.map(|interruption| (*nth, interruption)))
         .enumerate()
     {
-        // Three consecutive seeds cover all cases: no damaged slot, the first slot, and the second
-        // slot.
+        // Each call of `check` uses the next seed, and `seed % 3` selects the manifest slot to
+        // damage. Three calls therefore cover no slot, the first and the second.
         (0..3).try_for_each(|_| check(&[first]))?;
         for (step, nth) in case.mutating_steps(&[first])?.into_iter().enumerate() {
             let is_chosen =

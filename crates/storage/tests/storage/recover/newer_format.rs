@@ -1,5 +1,6 @@
-//! A batch with a valid producer section is in a newer format, and is not damage. It is never
-//! truncated, repaired or skipped, and its offsets are not reused.
+//! A newer batch format stores a *producer section* in header bytes that are otherwise reserved. A
+//! batch with such a section and a valid checksum is not damage. It is never truncated, repaired or
+//! skipped, and its offsets are not reused.
 
 use corelog_format::checksum::xxh3;
 use corelog_io::sim::Sim;
@@ -8,8 +9,8 @@ use corelog_storage::{AdmittedBatch, From, OnGap, OpenError, Policy};
 use super::plan_kinds::{BATCH_LEN, write_manifest, write_segment};
 use crate::common::*;
 
-/// Writes a segment with two plain batches and a third that has a producer section. Returns its
-/// bytes.
+/// Writes a segment with two batches in the current format and a third in the newer format. Returns
+/// its bytes.
 fn write_segment_with_producer_section(sim: &Sim) -> Vec<u8> {
     write_segment(sim, 0..3);
     let mut file = sim.disk().contents(log_file(0)).unwrap();

@@ -124,7 +124,7 @@ fn a_batch_with_the_maximum_timestamp_causes_no_panic() {
     let sim = Sim::new(8);
     sim.disk().put(log_file(0), &stored_batch(0, u64::MAX, 1)).unwrap();
     sim.run(async { open(sim.platform(), LogConfig::default()).await.close().await.unwrap() });
-    // Another program appends to the file after it was adopted.
+    // Another program appends to the file after the open above gave the log a manifest.
     let mut bytes = sim.disk().contents(log_file(0)).unwrap();
     let kept = bytes.len();
     bytes.extend_from_slice(&stored_batch(1, 5_000, 2));
@@ -145,8 +145,9 @@ fn batch_with_payload(payload: &[u8]) -> Bytes {
 
 #[test]
 fn batches_forged_inside_a_payload_are_not_served_and_do_not_block_appends() {
-    // The producer knows the partition ID and guesses the offset. The header of the enclosing batch
-    // is damaged later.
+    // A malicious producer embeds valid-looking batches in a payload, with the right partition ID
+    // and a guessed offset. The header of the enclosing batch is then damaged, so recovery finds
+    // them while it searches for the next valid batch.
     for (offset, time) in [(2, u64::MAX), (2, 1), (u64::MAX - 1, u64::MAX), (1 << 40, 5)] {
         let sim = Sim::new(9);
         let outer = sim.run(async {

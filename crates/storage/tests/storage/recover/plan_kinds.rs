@@ -80,8 +80,9 @@ fn write_bucket_manifest_copy(sim: &Sim, start: u64, segments: &[(u64, u64)]) {
     );
 }
 
-/// Builds the directory for `kind`. Most kinds are comma-separated changes to a closed log with the
-/// segments 0..2 and 2..6.
+/// Builds the partition directory for the scenario named `kind`. Most names are comma-separated
+/// lists of changes, which are applied to a closed log whose two segments hold offsets 0..2 and
+/// 2..6.
 pub(super) fn build_directory(sim: &Sim, kind: &str) -> StartupMode {
     let disk = sim.disk();
     let journaled = |sizes: &[usize], damaged: &[usize]| {

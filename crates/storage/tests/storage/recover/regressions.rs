@@ -56,8 +56,9 @@ fn a_stored_offset_survives_an_earlier_failed_sync_of_its_directory() {
     });
 }
 
-/// Recovery cannot rewrite the batches above the mark, so the open must fail. Otherwise polls would
-/// stop at the mark and hide durable batches.
+/// On a full disk, recovery cannot rewrite the batches above the durable mark to make sure that
+/// they are durable. With `enforce_fsync`, polls would then stop at the mark and miss batches that
+/// were acknowledged as durable, so the open must fail.
 #[test]
 fn a_full_disk_fails_the_open_instead_of_hiding_synced_batches() {
     let (sim, config) = (Sim::new(1), LogConfig { enforce_fsync: true, ..small_segments() });

@@ -26,7 +26,7 @@ impl AppendHistory {
     }
 
     /// Returns the batches that must survive: all up to the last one that was acknowledged at level
-    /// `least` or higher.
+    /// `min_ack` or higher.
     fn guaranteed_batches(&self, least: Ack) -> Model {
         let rank = |ack| matches!(ack, Ack::Written) as u8 + 2 * (ack == Ack::Durable) as u8;
         let kept = self
@@ -65,8 +65,8 @@ async fn assert_serves_model(log: &Log, model: &Model, context: &str) {
     }
 }
 
-/// A fault in one of the first `nth_max` operations of a kind, during a workload that also rolls
-/// segments.
+/// A fault in a random one of the first `max_failing_op_number` operations of kind `op`, during a
+/// workload that also rolls segments.
 #[derive(Debug, Clone, Copy)]
 struct FaultScenario {
     op: IoOp,

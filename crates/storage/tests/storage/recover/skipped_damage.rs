@@ -68,8 +68,9 @@ fn appends_after_skipped_damage_survive_failed_manifest_writes() {
     }
 }
 
-/// The data of a failed manifest write may still be readable. The next open would then start after
-/// the damage and not find it, so this open must report it.
+/// A manifest write that fails may still take effect. The next open would then scan from the new
+/// durable mark, which is past the damage, and never see the damage. This open must therefore
+/// report it.
 #[test]
 fn skipped_damage_is_reported_even_if_the_manifest_write_fails() {
     for code in [errno::EIO, errno::ENOSPC] {

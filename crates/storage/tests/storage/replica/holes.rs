@@ -13,8 +13,8 @@ use corelog_storage::{
 
 use super::*;
 
-/// A repair source that serves the batches of term 0, except at offsets for which the wrapped
-/// closure returns an error.
+/// A repair source that serves the batches made by `leader_batch` for leader term 0, except at
+/// offsets for which the wrapped closure returns an error.
 pub(crate) struct FakePeer<F>(pub(crate) F);
 
 impl<F: Fn(u64) -> Option<SourceError> + Send + Sync + 'static> RepairSource for FakePeer<F> {
@@ -36,8 +36,8 @@ pub(crate) async fn extend_with_holes(log: &Log, start: u64, end: u64) -> Log {
     }
 }
 
-/// Returns the offset ranges that the log cannot serve by itself. Asserts that all other offsets
-/// hold the batches of term 0.
+/// Returns the offset ranges that the log cannot serve without a peer. Asserts that all other
+/// offsets hold the batches made by `leader_batch` for leader term 0.
 pub(crate) async fn missing_ranges(log: &Log) -> Vec<(u64, u64)> {
     let (mut holes, mut next) = (Vec::<Range<u64>>::new(), log.bounds().start);
     while next < log.bounds().end {

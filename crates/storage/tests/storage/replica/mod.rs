@@ -1,5 +1,5 @@
-//! Replica logs: appends of batches that a leader has stamped, the visible end offset, truncation
-//! and resets.
+//! Replica logs: appends of batches whose offset and timestamp a leader has assigned, the visible
+//! end (the offset up to which consumers may read), truncation and resets.
 
 mod crashes;
 pub(crate) mod holes;

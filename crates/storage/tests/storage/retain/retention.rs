@@ -27,8 +27,8 @@ async fn append_batches(log: &Log, model: &mut Model, count: u64) {
     }
 }
 
-/// Repeats retention passes, as a shard's cleaner does, until one deletes nothing. Returns the
-/// number of deleted segments.
+/// Repeats retention passes, as a shard's retention task does, until one deletes nothing. Returns
+/// the number of deleted segments.
 async fn run_retention_to_completion(log: &Log, rule: Retention) -> usize {
     let mut dropped = 0;
     loop {
@@ -48,8 +48,8 @@ fn segments_created_since_opening_expire_by_age() {
         append_batches(&log, &mut model, 100).await;
         let segments = segment_offsets(&sim);
         assert_eq!(segments.len(), 6);
-        // Segments sealed in this run need no disk read, so no simulated time passes during a
-        // retention pass.
+        // The age limit can be tested to the microsecond: segments sealed since the log was opened
+        // need no disk read, so no simulated time passes during a retention pass.
         let first = log.sealed_segments().await[0];
         sim.clock().sleep(Duration::from_secs(60)).await;
         let age = Duration::from_micros(sim.clock().now_us() - first.last_timestamp);
@@ -95,7 +95,8 @@ fn the_active_segment_is_deleted_only_after_it_is_sealed() {
     });
 }
 
-/// This cap limits how long one partition can keep the shard's cleaner from the other partitions.
+/// One task applies retention to all partitions of a shard. Limiting the deletions per pass keeps
+/// one partition from delaying the others for long.
 #[test]
 fn a_retention_pass_deletes_at_most_sixteen_segments() {
     let by_size = Retention { sealed_bytes: Some(3 << 20), ..Retention::default() };
