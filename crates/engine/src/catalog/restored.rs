@@ -11,8 +11,8 @@ use super::row::Row;
 use super::{CatalogError, CatalogModel, EndedIncarnation, OwnerClaim, remote, store};
 use crate::data_dir::DirContents;
 
-/// The local state from which a restore rebuilds the rows that describe local files, which an
-/// export lacks.
+/// What remains on the replica's own disk. An export has no rows that describe local files, so a
+/// restore rebuilds those rows from this state.
 pub(crate) struct SurvivingState<'a> {
     /// The partition directories that are not empty, sorted by id.
     pub(crate) directories: &'a [(PartitionId, DirContents)],
@@ -20,7 +20,7 @@ pub(crate) struct SurvivingState<'a> {
     pub(crate) history: &'a [&'a [u8]],
     pub(crate) journal_count: u32,
     pub(crate) saved_bucket_catalog: Option<SavedCatalog>,
-    /// The previous catalog's claim, if that catalog is readable.
+    /// The previous catalog's record of who owns the bucket, if that catalog is readable.
     pub(crate) claim: Option<OwnerClaim>,
 }
 

@@ -322,8 +322,9 @@ impl CatalogStore {
 fn commit_rows(database: &Database, rows: &[Row]) -> Result<(), redb::Error> {
     let mut write = database.begin_write()?;
     write.set_durability(Durability::Immediate)?;
-    // A two-phase commit syncs the data before it becomes current. Damage found after a kill then
-    // cannot be mistaken for an interrupted transaction and silently rolled back.
+    // A two-phase commit syncs a transaction's data before it marks the transaction as committed.
+    // Without it, redb could mistake damage that it finds after a crash for an interrupted
+    // transaction, and silently roll that transaction back.
     write.set_two_phase_commit(true);
     put_rows(&write, rows)?;
     Ok(write.commit()?)
@@ -403,8 +404,8 @@ fn put_rows(write: &WriteTransaction, rows: &[Row]) -> Result<(), redb::Error> {
             }
         }
     }
-    // Use the lowest version that suffices, so that older releases refuse only the catalogs whose
-    // data they would miss.
+    // Store the lowest version that can represent the contents. An older release then refuses the
+    // catalog only if it contains data that the older release would ignore.
     let mut version = VERSION_PLAIN;
     if let Some(pending_directories) = pending_directories {
         match pending_directories.first()?.is_some() || meta.get(META_JOURNALS)?.is_some() {

@@ -78,7 +78,8 @@ fn created_items_survive_a_reopen_and_have_unique_incarnations() {
     assert_eq!(incarnations.len(), 1_004);
 }
 
-/// Rewriting the file relies on `rows` returning the whole catalog.
+/// After an I/O error the catalog file is rewritten from `CatalogModel::rows`, so that method must
+/// return the whole catalog.
 #[test]
 fn loading_the_rows_of_a_model_reproduces_the_model() {
     let dir = tempfile::tempdir().unwrap();

@@ -14,8 +14,8 @@ use super::{
     CatalogCopy, CatalogError, CatalogHandle, CatalogModel, CatalogWriter, now_us, remote,
 };
 
-/// The catalog's copy of the record of which data directory owns the bucket. It is committed with
-/// the rows, so it also shows how current they are.
+/// The catalog's record of which data directory owns the bucket. It is stored in the same file as
+/// the catalog's rows, so its `sequence` also shows whether those rows are older than the bucket's.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct OwnerClaim {
     pub(crate) owner: u64,
@@ -52,8 +52,9 @@ impl TierCatalogView {
         }
     }
 
-    /// Whether `stored` has changes that this catalog has never seen. `expects_claim` is false if
-    /// an up-to-date catalog may lack a claim, as after a restore or an upgrade.
+    /// Whether the bucket's catalog, `stored`, has changes that this catalog has never seen.
+    /// `expects_claim` is false if an up-to-date catalog may lack an [`OwnerClaim`], as after a
+    /// restore or an upgrade.
     pub(crate) fn is_behind(&self, stored: &RemoteCatalog, expects_claim: bool) -> bool {
         let (ours, theirs) = (&self.catalog.rows, &stored.rows);
         let is_descendant = match self.claim {

@@ -30,8 +30,9 @@ pub enum ClockError {
     },
 }
 
-/// The maximum amount by which one startup advances the record: one hour. It is enough for 3.6
-/// billion batches per partition.
+/// The maximum amount by which one startup advances the clock record: one hour. While the record is
+/// ahead of the wall clock, each batch uses up one microsecond, so this is enough for 3.6 billion
+/// batches per partition.
 const STEP_MAX_US: u64 = 3_600_000_000;
 
 /// Returns the lowest timestamp that the record at `path` allows, or 0 if there is no record.

@@ -143,8 +143,9 @@ pub fn remove_matching(dir: &Path, matches: impl Fn(&str) -> bool) -> Result<(),
     directory.sync_and_record(&removed)
 }
 
-/// Syncs entries that the caller has just created in bulk, or that a killed process may have left unsynced. After an
-/// error the caller must create them again or abandon them: calling this again proves nothing.
+/// Syncs directory entries that the caller has just created in bulk, or that a killed process may
+/// have left unsynced. After an error the caller must recreate the entries or abandon them, because
+/// a second sync may succeed without making them durable.
 pub(crate) fn sync_dir(dir: &Path) -> Result<(), IoError> {
     Directory::open(dir).map_err(to_io_error(IoOp::SyncDir, dir))?.sync()
 }
@@ -189,7 +190,8 @@ impl<'a> Directory<'a> {
         self.file.sync_all().map_err(to_io_error(IoOp::SyncDir, self.path))
     }
 
-    /// Syncs, and records the outcome for the `changed` entries.
+    /// Syncs the directory. Adds the `changed` entries to [`unsynced_paths`] on failure, and
+    /// removes them from it on success.
     fn sync_and_record(&self, changed: &[(&Path, EntryKind)]) -> Result<(), IoError> {
         let synced = self.sync();
         let mut unsynced = unsynced_paths();

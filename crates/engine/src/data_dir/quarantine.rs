@@ -1,9 +1,9 @@
 //! Reads the data that recovery and repairs have moved into the partitions' quarantines. It only
 //! reads, with blocking I/O.
 //!
-//! A quarantined batch may belong to a history that was abandoned. However, logs that agree on a
-//! batch agree on all earlier batches. So if the caller can identify one batch as valid (the
-//! *proof*), the consecutive batches before it are valid too.
+//! A quarantined batch may belong to a branch of the log that was later abandoned. However, two
+//! logs that agree on a batch agree on all earlier batches. So if the caller can identify one batch
+//! as valid (the *proof*), the consecutive batches before it are valid too.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -22,8 +22,9 @@ use corelog_shard::PartitionId;
 
 use super::partition_path;
 
-/// The approximate size limit of a read. A read searches at most `FILES_MAX` files, those that
-/// begin closest to the caller's known batch.
+/// The approximate size limit of one [`Quarantine::read`]. That call searches at most
+/// `FILES_SEARCHED_MAX` files: those that begin closest to the batch that its caller knows to be
+/// valid.
 const READ_BYTES: u64 = 1 << 20;
 const FILES_MAX: usize = 16;
 /// The distance in bytes between index entries. All indexes are dropped when they exceed
@@ -198,8 +199,8 @@ impl QuarantineReader {
     fn open(path: &Path) -> io::Result<QuarantineReader> {
         let file = File::open(path)?;
         let len = file.metadata()?.len();
-        // Bytes that merely look like a header can claim the maximum batch length, even in a short
-        // file, so the budget allows for that.
+        // The budget limits the number of bytes read. It exceeds the file's length, because damaged
+        // bytes that look like a header can claim the maximum batch length, even in a short file.
         Ok(QuarantineReader {
             file,
             len,
@@ -207,7 +208,8 @@ impl QuarantineReader {
         })
     }
 
-    /// Visits each sound batch with its position and the bytes before it. Gives up after too many false headers.
+    /// Visits each intact batch with its position and the bytes before it. Stops early if the
+    /// search budget runs out, which happens if many damaged ranges look like batch headers.
     fn scan(
         &self,
         id: PartitionId,
@@ -268,8 +270,8 @@ impl QuarantineReader {
         Ok(BatchHeader::parse_any(&self.read(at, BATCH_HEADER_BYTES)?).ok())
     }
 
-    /// Reads `len` bytes at `at`. It pads with zeros, because trailing zeros were stripped from the
-    /// copy.
+    /// Reads `len` bytes at position `at`. Bytes beyond the end of the file read as zeros, because
+    /// trailing zeros were stripped when the data was copied into the quarantine.
     fn read(&self, at: u64, len: u64) -> io::Result<Vec<u8>> {
         self.budget.borrow_mut().charge(len);
         let mut bytes = vec![0; len as usize];

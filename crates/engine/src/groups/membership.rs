@@ -125,7 +125,7 @@ pub(crate) struct Roster {
     registry: Arc<MembershipRegistry>,
     group: Mutex<Group>,
     /// The slots of the partitions whose state was moved out of `group`, so that their polls and
-    /// stores do not take the group's lock.
+    /// offset stores do not take the group's lock.
     slots: Mutex<HashMap<u32, Arc<PartitionSlot>>>,
 }
 

@@ -5,7 +5,8 @@
 /// authoritative.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) enum StoredOffsetState {
-    /// The offset has not been looked up yet, or a store was abandoned before it completed.
+    /// The offset has not been looked up yet, or a request to store it was abandoned before it
+    /// completed.
     #[default]
     Unknown,
     /// No offset is stored.
@@ -20,7 +21,8 @@ impl From<Option<u64>> for StoredOffsetState {
     }
 }
 
-/// The polls and stores of a partition's current owner.
+/// The progress of the group member that owns a partition: what it has polled, and which offset it
+/// has stored.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct PartitionProgress {
     /// The number of polls in flight, each of which may deliver more messages.

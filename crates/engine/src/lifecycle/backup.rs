@@ -1,8 +1,9 @@
 //! Copies a running engine's data directory. All functions block.
 //!
-//! The marker of an incomplete backup is made durable first and removed last. Until the end, the
-//! backup's catalog is an invalid file, so that releases that do not know the marker also refuse
-//! the directory. If the source lacks messages, everything else is copied and the marker is kept.
+//! A marker file flags the backup as incomplete: it is made durable first and removed last. Until
+//! the end, the backup's catalog is an invalid file, so that older releases, which do not know the
+//! marker, also refuse to open the directory. If messages are missing from the source, everything
+//! else is copied and the marker is kept.
 
 mod remote;
 mod shortfall;

@@ -1,8 +1,9 @@
 //! Stores an operator's decision, such as accepting a loss, until the engine has applied it.
 //!
-//! A marker is a text file with one line of evidence for each problem that the operator has
-//! reviewed. It applies only to those problems. An empty file or a directory, created by hand or by
-//! an earlier release, applies to any problem.
+//! The decision is stored as a marker: a text file with one line for each problem that the operator
+//! has reviewed. That line identifies the problem, and is called its *evidence*. The decision
+//! applies only to the listed problems. A marker that is an empty file or a directory, as created
+//! by hand or by an earlier release, applies to any problem.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -36,12 +37,13 @@ impl DecisionMarker {
         &self.path
     }
 
-    /// Whether the marker exists but holds no evidence, so that it applies to any problem.
+    /// Whether the marker exists but lists no problems, which means that it applies to any problem.
     pub(crate) fn is_unconditional(&self) -> bool {
         fs::metadata(&self.path).is_ok_and(|it| it.is_dir() || it.len() == 0)
     }
 
-    /// Returns the marker's evidence, or `None` if the marker is missing, empty or unreadable.
+    /// Returns the marker's text, with one line for each problem that the operator has reviewed.
+    /// Returns `None` if the marker is missing, empty or unreadable.
     pub(crate) fn evidence(&self) -> Option<String> {
         let text = String::from_utf8(read_file_prefix(&self.path, MARKER_BYTES_MAX).ok()?).ok()?;
         (!text.is_empty()).then(|| text.trim_end().to_owned())
@@ -53,7 +55,8 @@ impl DecisionMarker {
             || self.evidence().is_some_and(|named| named.lines().any(|line| line == evidence))
     }
 
-    /// Replaces the marker durably. A crash never leaves it empty.
+    /// Replaces the marker atomically and durably. A crash must not leave it empty, because an
+    /// empty marker applies to any problem.
     pub(crate) fn record(&self, evidence: &str) -> Result<(), IoError> {
         create_dirs(&self.dir)?;
         if self.path.is_dir() {

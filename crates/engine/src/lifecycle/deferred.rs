@@ -1,4 +1,5 @@
-//! Opens deferred partitions on the catalog's thread, on first use or in a background sweep.
+//! Opens deferred partitions, which are those that were not opened at startup or at their creation.
+//! Each is opened on the catalog's thread, either on first use or by a background sweep.
 //!
 //! A shard holds the requests for a deferred partition and calls a wake-up callback. A helper
 //! thread then queues a catalog job, so that opening a partition never races with deleting it.
@@ -15,8 +16,8 @@ use corelog_shard::{Bell, Deferred, PartitionId, Shards};
 use super::opening::{call_with_retry, retry_while_busy};
 use crate::catalog::{CatalogJobQueue, CatalogQueueError, CatalogWriter};
 
-/// The number of partitions that the sweep opens at a time. A partition's first request may have to
-/// wait for one such batch.
+/// The number of partitions that are opened together in the background. The first request for an
+/// unopened partition may have to wait until one such batch is open.
 const SWEEP_BATCH_SIZE: usize = 128;
 /// The delay before retrying a job that the catalog rejected or that did not complete.
 const RETRY_DELAY: Duration = Duration::from_millis(10);
@@ -32,10 +33,11 @@ pub(super) struct DeferredPartitions {
 
 struct DeferredState {
     deferred: HashMap<PartitionId, SweepPriority>,
-    /// The two sweep queues: first the partitions with batches in an old journal, then the other
-    /// partitions with data.
+    /// The partitions to open in the background. Queue 0 is served first, and holds those with
+    /// batches in a journal of the previous run. Queue 1 holds the other partitions with data.
     sweep_queues: [VecDeque<PartitionId>; 2],
-    /// The time of the oldest partition open whose result the catalog has not recorded yet.
+    /// When a partition was first opened after the catalog last recorded the newly created
+    /// directories.
     unrecorded_since: Option<Instant>,
     wakeup_receiver: Option<Receiver<()>>,
     thread: Option<JoinHandle<()>>,
@@ -94,14 +96,15 @@ impl DeferredPartitions {
         }
     }
 
-    /// Forgets a closed partition. Closing has already ended its deferral on the shard.
+    /// Forgets a closed partition. Its shard need not be notified: closing the partition has
+    /// already removed it from the shard's deferred partitions.
     pub(super) fn forget(&self, id: PartitionId) {
         self.state().deferred.remove(&id);
     }
 
     /// Removes and returns the partitions to open next: those with waiting requests, or else the
-    /// next batch of the sweep. A closing engine gets all partitions that have waiting requests or
-    /// batches to replay.
+    /// next few from the background queues. If `is_closing`, returns all partitions that have
+    /// waiting requests or journaled batches to replay.
     pub(super) fn take_due(&self, is_closing: bool) -> Vec<(PartitionId, SweepPriority)> {
         if self.state().deferred.is_empty() {
             self.state().sweep_queues = Default::default();
@@ -135,7 +138,8 @@ impl DeferredPartitions {
         retry_while_busy(|| self.shards.admit(id));
     }
 
-    /// True while partitions with batches in an old journal wait for the sweep.
+    /// Whether any partition with batches in a journal of the previous run is still queued to be
+    /// opened.
     pub(super) fn has_pending_replays(&self) -> bool {
         !self.state().sweep_queues[0].is_empty()
     }

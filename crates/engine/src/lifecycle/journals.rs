@@ -41,8 +41,9 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The delay before another attempt to remove or create the journal files.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 
-/// Automatic journals together take at most the free space divided by this. They are not created if
-/// that would shrink each one below `AUTOMATIC_BYTES_MIN`.
+/// Automatic journals, which are created on demand, together take at most the free disk space
+/// divided by this number. They are not created if that would shrink each one below
+/// `AUTOMATIC_JOURNAL_BYTES_MIN`.
 const FREE_SPACE_DIVISOR: u64 = 16;
 const AUTOMATIC_BYTES_MIN: u64 = 16 << 20;
 
@@ -82,14 +83,15 @@ pub(crate) struct JournalLoss {
     pub(crate) affected_partitions: Vec<(PartitionId, u64)>,
     /// Whether the loss was already accepted at startup, and has therefore been applied.
     pub(crate) is_applied: bool,
-    /// The lost file, and its version at startup.
+    /// The lost file's path, and its metadata at startup.
     file: Option<(PathBuf, Option<FileVersion>)>,
 }
 
 /// A file's length, inode and modification time (seconds and nanoseconds).
 type FileVersion = (u64, u64, i64, i64);
 
-/// Returns the file's version, or `None` if the file is missing or empty.
+/// Returns the metadata by which a change of the file is detected, or `None` if the file is missing
+/// or empty.
 fn file_version(path: &Path) -> Option<FileVersion> {
     let file = fs::metadata(path).ok().filter(|file| file.len() > 0)?;
     Some((file.len(), file.ino(), file.mtime(), file.mtime_nsec()))
@@ -121,8 +123,8 @@ pub(crate) struct Journals {
     stage: Mutex<JournalStage>,
 }
 
-/// The marker file for journals that predate a rebuild of the catalog. A partition that the new
-/// catalog lacks was not necessarily deleted, so its batches are kept.
+/// The marker file for journals that predate a rebuild of the catalog. A partition that the rebuilt
+/// catalog lacks was not necessarily deleted, so its journaled batches must not be discarded.
 pub(super) const CATALOG_REBUILT_MARKER: &str = "catalog-rebuilt";
 
 impl Journals {
@@ -190,8 +192,9 @@ impl Journals {
             for (incarnation, replay) in self.check_for_loss(number, recovered, model, &live) {
                 if let Some(id) = live.get(&incarnation) {
                     if replay.last_timestamp().is_some_and(|last| last < newest[&incarnation]) {
-                        // A partition uses only one journal per run, so this older file must have
-                        // been restored from an earlier run.
+                        // Another journal has newer batches of this partition. A partition uses
+                        // only one journal per run, so this file must have been restored from an
+                        // earlier run.
                         self.damaged.insert(number);
                         continue;
                     }
@@ -208,8 +211,9 @@ impl Journals {
                 }
             }
         }
-        // Keep the journals: the bucket's catalog may list these partitions, and a quarantined
-        // journal is never replayed.
+        // With tiering, record a loss, so that the journals stay in place instead of being
+        // quarantined. The bucket's catalog may list the partitions that the local catalog lacks,
+        // and a quarantined journal is never replayed.
         let is_tiered =
             [OWNER_FILE, SAVED_CATALOG_FILE].iter().any(|it| self.dir.root().join(it).exists());
         if unlisted > 0 && is_tiered {
@@ -244,8 +248,9 @@ impl Journals {
         DecisionMarker::for_loss(&self.dir.journal_dir())
     }
 
-    /// Reports a journal's damage and returns its replays. The replays of partitions that may have
-    /// lost batches are marked.
+    /// Reports a journal's damage, and returns the batches to replay, by incarnation. If a
+    /// partition may have lost batches, its [`Replay`] records that, and whether the loss was
+    /// accepted.
     fn check_for_loss(
         &mut self,
         number: u32,
@@ -295,7 +300,8 @@ impl Journals {
             }
             return recovered.replays;
         }
-        // Create the directory, so that the operator can put the marker file in it.
+        // Create the journal directory, so that the operator can accept the loss by putting a
+        // marker file in it.
         let _ = create_dirs(&self.dir.journal_dir());
         self.events.journal_lost(&loss, affected.len(), self.loss_marker().path());
         let why = format!(

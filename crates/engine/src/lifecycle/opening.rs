@@ -70,7 +70,8 @@ struct OpenerState {
     /// The incarnations whose directory was created on first use, and which the catalog has not
     /// recorded yet.
     newly_created: Vec<u64>,
-    /// Groups that have stored offsets and are newer than the catalog.
+    /// The consumer groups that have offsets stored in a partition, but were created after this
+    /// copy of the catalog was written.
     unlisted_groups: BTreeSet<GroupId>,
     /// When the object store last timed out. For `STORE_TIMEOUT` afterwards, partitions are opened
     /// without querying the store.
@@ -147,8 +148,9 @@ impl PartitionOpener {
         entry: &PartitionEntry,
     ) -> Call<OpenReport, ControlError> {
         let dir = self.dir.partition_dir(entry.id);
-        // The storage layer creates directories only below `root`, so a `root` equal to `dir` must
-        // already exist.
+        // The storage layer creates missing directories only below `Place::root`. If the
+        // partition's directory must already exist, that root is therefore set to `dir` itself, so
+        // that opening fails instead of creating the directory.
         let was_created = model.was_directory_created(entry.incarnation);
         let mut must_exist = self.rules.strict_directories && was_created;
         let is_lost = must_exist && self.has_unaccepted_loss(entry);
@@ -191,8 +193,10 @@ impl PartitionOpener {
             && !self.is_loss_accepted(&DecisionMarker::for_loss(&dir), entry.incarnation)
     }
 
-    /// Whether `marker` matches the loss as it is now. This run may use a different object store
-    /// from the one that the operator checked, or none.
+    /// Whether the loss that the operator accepted in `marker` is the same as the partition's
+    /// current loss. They can differ, because the extent of the loss depends on what the bucket
+    /// holds, and this run may use a different object store from the one that the operator checked,
+    /// or none.
     fn is_loss_accepted(&self, marker: &DecisionMarker, incarnation: u64) -> bool {
         let recently_timed_out =
             self.state().store_timed_out.is_some_and(|at| at.elapsed() < STORE_TIMEOUT);
@@ -252,8 +256,8 @@ impl PartitionOpener {
             let is_unknown =
                 model.lacks_creation_records() && !model.is_directory_pending(entry.incarnation);
             if report.created && (was_created || is_unknown) {
-                // An unconditional marker on a replica means that the directory was recreated on
-                // purpose, to be refilled from other replicas.
+                // On a replica, a loss acceptance marker that names no specific loss means that the
+                // directory was recreated on purpose, to be refilled from other replicas.
                 match self.rules.state_machine && marker.is_unconditional() {
                     true => self.events.partition_refilling(&dir),
                     false => self.events.partition_lost(&dir),
@@ -291,8 +295,8 @@ impl PartitionOpener {
         topic_state
     }
 
-    /// Returns the lowest incarnation that may have no directory yet, and the unlisted groups found
-    /// since the last call.
+    /// Returns the lowest incarnation that may have no directory yet, and the consumer groups that
+    /// were found to be missing from the catalog since the last call.
     pub(crate) fn take_catalog_updates(&self) -> (Option<u64>, BTreeSet<GroupId>) {
         let mut state = self.state();
         (state.uncreated.first().copied(), std::mem::take(&mut state.unlisted_groups))

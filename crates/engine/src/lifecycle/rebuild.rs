@@ -103,8 +103,9 @@ pub fn rebuild_catalog(
     });
     let _ = chown_to_owner(&catalog.with_extension("reserve"));
     let rebuilt = match adopted {
-        // Journals may hold batches of partitions that an old copy of the catalog does not list,
-        // even as deleted.
+        // If there are journals, install the rebuilt catalog even if no topic was added. The
+        // journals may hold batches of partitions that an old copy of the catalog does not list,
+        // not even as deleted.
         Ok((rebuilt, is_from_local_catalog))
             if !is_from_local_catalog || !rebuilt.topics.is_empty() || journals.is_some() =>
         {

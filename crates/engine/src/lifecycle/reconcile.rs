@@ -37,8 +37,8 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// What to do with a directory that has no readable manifest to identify its incarnation.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum IfUnidentified {
-    /// Discard it. It belonged to this partition until now, and would be mistaken for the next
-    /// incarnation's log.
+    /// Discard the directory. It belonged to the incarnation that has just ended, and would
+    /// otherwise be mistaken for the next incarnation's log.
     Discard,
     /// Keep it, because it may belong to another incarnation.
     Keep,
@@ -117,7 +117,7 @@ impl Reconciler {
                     discarded.push(ended);
                 }
                 DirectoryStep::MoveToTrash(ended) => {
-                    // The next startup retries a failure.
+                    // If the move fails, the next startup tries again.
                     let Ok(moved) = self.move_to_trash(&model, ended, IfUnidentified::Keep) else {
                         continue;
                     };

@@ -106,8 +106,9 @@ impl Trash {
     ) -> Result<PathBuf, IoError> {
         let EndedIncarnation { id, incarnation } = ended;
         let from = self.dir.partition_dir(id);
-        // The number of path levels that are no longer needed: the partition (1), also `partitions`
-        // and the topic (3), or also `topics` and the stream (5).
+        // How many trailing components of `streams/S/topics/T/partitions/P` are no longer needed: 1
+        // if the topic still exists, 3 if only the stream does, and 5 if the stream was deleted
+        // too.
         let unused = match model.options(id.stream, id.topic) {
             Some(_) => 1,
             None if model.has_stream(id.stream) => 3,
@@ -323,7 +324,8 @@ fn empty_in_place(dir: &Path) -> Result<(), IoError> {
     };
     durable::remove_matching(dir, is_own)?;
     durable::remove_matching(dir, |name| name == MANIFEST_FILE)?;
-    // A link or a mount point stays, so that a purged partition keeps its device.
+    // This fails for a symbolic link or a mount point, as intended: a purged partition then stays
+    // on the same device.
     let _ = fs::remove_dir(dir);
     Ok(())
 }

@@ -104,9 +104,10 @@ impl Resources {
         cpus.min(self.cpus).min(by_memory).min(self.open_files / SHARD_FILES_MIN).max(1)
     }
 
-    /// Whether `shards` shards on `cpus` usable CPUs may busy-poll. Each shard needs a CPU, and the
-    /// kernel needs a second CPU to complete I/O. A caller may also busy-poll next to each shard,
-    /// and exceeding the CPU quota would suspend all threads.
+    /// Whether `shards` shards on `cpus` usable CPUs may busy-poll. Each shard needs its own CPU,
+    /// and even a single shard needs a second CPU on which the kernel completes I/O. The cgroup's
+    /// CPU quota must also cover one busy-polling client thread per shard, because exceeding the
+    /// quota would suspend all threads.
     pub(crate) fn allows_busy_polling(&self, shards: usize, cpus: usize) -> bool {
         shards.max(2) <= cpus
             && cpus.min(2 * shards) <= self.cpus.saturating_sub(self.is_cpu_quota_fractional.into())
@@ -156,8 +157,8 @@ impl Resources {
         }
         if divisor > 1 && limits.read_bytes == default.read_bytes && !self.is_explicit("read_bytes")
         {
-            // The part reserved for the largest batch cannot shrink. The scaled remainder is too
-            // small for a second such batch.
+            // The read budget must always fit one batch of the maximum size, so only the rest of it
+            // is scaled down. That rest is then too small for a second such batch.
             let rest =
                 2 * default.lease_bytes + default.cache_bytes + default.shared_limits().held_bytes;
             let scaled = largest_read_bytes() + rest / divisor;

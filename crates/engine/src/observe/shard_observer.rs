@@ -94,7 +94,8 @@ impl Observer for ShardObserver {
                     self.panics.record(shard, message);
                     events.partition_panicked(shard, id, message);
                 }
-                // The opener waits for the lock, and reports the failure if it gives up.
+                // `PartitionOpener` retries while a segment file is locked, and logs the failure
+                // itself if it gives up.
                 FailureReason::Open(error) if matches!(**error, OpenError::Locked { .. }) => {}
                 FailureReason::Open(error) => events.partition_not_opened(shard, id, error),
                 _ => {}

@@ -292,7 +292,8 @@ impl Group {
     ) {
         let stored = match self.partition_in_epoch(partition, epoch) {
             Some(_) => stored.map_or(StoredOffsetState::Unknown, StoredOffsetState::from),
-            // The store may have raced with a store by the next owner.
+            // The ownership epoch has ended, so this offset store may have raced with one by the
+            // partition's next owner.
             None => StoredOffsetState::Unknown,
         };
         if let Some(entry) = self.partition_states.get_mut(partition as usize) {
@@ -364,7 +365,7 @@ impl Group {
     }
 
     /// Completes a pending handover and returns the new owner. The caller must remove the partition
-    /// from the old owner's `owned` list and the new owner's `incoming` list.
+    /// from the old owner's `owned_partitions` and the new owner's `incoming_partitions`.
     fn complete_handover(&mut self, partition: u32) -> u32 {
         let handover = self.partition_states[partition as usize].handover.take();
         let PendingHandover { to, .. } = handover.expect("only a leaving partition goes");

@@ -6,7 +6,7 @@ use super::*;
 
 const TIMEOUT_US: u64 = 100;
 
-/// A group under test, with its polls and stores in flight.
+/// A group under test, with its polls and offset stores in flight.
 struct GroupHarness {
     rng: Rng,
     group: Group,
@@ -91,8 +91,8 @@ impl GroupHarness {
         for (client, slot) in slots_by_client {
             assert_eq!(members[*slot as usize].as_ref().map(|member| member.client), Some(*client));
         }
-        // Each partition is in exactly one `owned` list. With a pending handover, it is also in its
-        // target's `incoming` list.
+        // Each partition is in the `owned_partitions` of exactly one member. With a pending
+        // handover, it is also in the `incoming_partitions` of the member that will receive it.
         let lists = |of: fn(&Member) -> &Vec<u32>| {
             let mut all = Vec::new();
             for (slot, member) in (0u32..).zip(members) {

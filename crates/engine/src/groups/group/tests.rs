@@ -26,7 +26,8 @@ enum Step {
 
 use Step::{Join, Leave, Partitions, Poll, Purge, Store, Time};
 
-/// A step, the expected generation after it, and the partitions that each member may then poll.
+/// An operation, the expected generation after it, and the partitions that each member may then
+/// poll.
 type Row<'a> = (Step, u64, &'a [(ClientId, &'a [u32])]);
 
 fn apply_step(group: &mut Group, step: Step, now_us: &mut u64) {

@@ -126,8 +126,8 @@ impl PartitionDownload<'_> {
         create_dirs(self.to)?;
         let unlisted = self.fetch_segment_list(unlisted_offsets(snapshot))?;
         let (mut bytes, mut unordered_end) = (0, 0);
-        // If no tier is configured and nothing was evicted, the partition does not keep this
-        // manifest in memory, so read the file.
+        // If no tier is configured and nothing was evicted, the partition does not keep its bucket
+        // manifest in memory, so read the local copy from disk.
         let known = snapshot.remote().cloned().or_else(|| {
             let bytes =
                 read_file_prefix(&from.join(MANIFEST_COPY_FILE), WHOLE_OBJECT_BYTES_MAX as usize)
@@ -144,7 +144,8 @@ impl PartitionDownload<'_> {
         for segment in &segments().copied().collect::<Vec<_>>() {
             let local = local_segments_within(snapshot, segment);
             let path = from.join(segment_file_name(segment.base));
-            // A file that has grown may hold batches that the object lacks.
+            // Use the bucket's object instead of a local file with a wrong checksum, unless the
+            // file is longer: it may then hold batches that the object lacks.
             let is_replaced = local == [segment.base]
                 && self.store.is_some()
                 && !fs::metadata(&path).is_ok_and(|file| file.len() > segment.bytes)
@@ -163,8 +164,8 @@ impl PartitionDownload<'_> {
             let beyond = |lost: &[Range<u64>], other: &[Range<u64>]| {
                 first_uncovered(lost, other.iter().cloned().chain(snapshot.given_up()))
             };
-            // If both copies are damaged, use the copy that holds every message of the other. Fail
-            // if neither does.
+            // If both the local file and the bucket's object are damaged, use the one that holds
+            // every intact message of the other. Fail if neither does.
             let mut lost_here = Vec::new();
             if is_replaced
                 && !object.lost_offsets.is_empty()

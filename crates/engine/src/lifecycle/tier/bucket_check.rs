@@ -18,7 +18,8 @@ use crate::data_dir::DataDir;
 
 /// The timeout for reading one small object from the store.
 pub(crate) const STORE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The maximum number of manifests to try if the bucket's catalog does not identify the directory.
+/// The maximum number of partition manifests to look for in the bucket, if the bucket's catalog
+/// does not show that the bucket belongs to this data directory.
 const MANIFESTS_MAX: usize = 16;
 
 /// The reason why the bucket's contents could not be checked.
@@ -92,8 +93,8 @@ impl BucketCheck {
         Err(BucketCheckError::WrongBucket(store.location().to_owned()))
     }
 
-    /// Returns the offset at which the bucket's copy of a lost partition directory ends, and the
-    /// evidence line for that loss.
+    /// For a partition whose local directory is lost, returns the end offset of its copy in the
+    /// bucket, and the line that identifies this loss in a loss acceptance marker.
     pub(crate) fn describe_lost_directory(
         &self,
         incarnation: u64,

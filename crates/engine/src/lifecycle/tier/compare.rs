@@ -1,8 +1,9 @@
 //! Checks by content whether a local log and the bucket's log have diverged.
 //!
-//! A batch's checksum covers its offset and the time of its append. Logs that have diverged never
-//! agree again, so it is enough to compare the last batch that both hold. If there is no such
-//! batch, timestamps and recorded forks are used instead.
+//! A batch's checksum covers its offset and the time of its append. Logs that have diverged
+//! therefore never agree again, so it is enough to compare the last batch that both hold. If there
+//! is no such batch, the comparison uses timestamps and the local log's [`Fork`] records, which
+//! mark where it may have reused offsets.
 
 use corelog_format::BatchHeader;
 use corelog_format::tier::{Fork, RemoteManifest, RemoteSegment};
@@ -14,7 +15,7 @@ use super::local_log::LocalLog;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LogComparison {
-    /// Both logs hold the batch that ends at offset `end` and has this `timestamp`.
+    /// Both logs hold the same batch, which ends at `end_offset`.
     Same { end: u64, timestamp: u64 },
     /// The logs have no intact batch at a common offset, and nothing shows that they differ.
     Inconclusive,
@@ -69,8 +70,9 @@ impl LogPair<'_> {
         loop {
             let ours = match self.local.last_batch_before(below).await? {
                 Some(ours) => ours,
-                // For evicted messages, compare the objects that the local copy of the manifest
-                // lists.
+                // The local log has no batch here, so its messages may have been evicted. Compare
+                // the segment objects that the local copy of the bucket manifest lists with those
+                // that the bucket's own manifest lists.
                 None => {
                     let known = &self.local.manifest_copy.segments;
                     let Some(known) = known.iter().rfind(|known| known.base < below) else { break };

@@ -9,7 +9,7 @@
 //! | `new_dir` | recognises a directory that was started but can still be restored into |
 //! | `download` | reads whole objects, and finds the messages that they lack |
 //! | `read_only`, `lost_catalog` | read a bucket, with or without its catalog |
-//! | `local_log`, `batches`, `compare` | check whether a local log and the bucket's log have diverged |
+//! | `local_log`, `batch_search`, `log_comparison` | check whether a local log and the bucket's log have diverged |
 
 mod batches;
 pub(crate) mod bucket_check;

@@ -17,7 +17,8 @@ use crate::data_dir::{DataDir, durable, list};
 
 const NEW_DIR_MARKER: &str = "tier-owner.new";
 
-/// Creates the marker if the directory is new, and returns whether it is new.
+/// Creates the [`NEW_DIR_MARKER`] file if the data directory has no streams and has never claimed a
+/// bucket. Returns whether the directory still counts as new.
 pub(super) fn mark_if_new(dir: &DataDir, model: &CatalogModel) -> bool {
     if model.claim().is_some() || dir.root().join(OWNER_FILE).exists() {
         return false;

@@ -15,12 +15,14 @@ use rustix::rand::{GetRandomFlags, getrandom};
 use crate::data_dir::{DataDir, durable, read_file_prefix, sync_dir};
 use crate::lifecycle::copy::to_io_error;
 
-/// The name of a pseudo-file in the bucket's catalog. It marks a catalog that was written by a
-/// copied directory that the operator has not confirmed. A restore never creates this file.
+/// The name of a dummy entry in the file list of the bucket's catalog. It marks a catalog that was
+/// written by a copy of a data directory, before the operator confirmed that the copy replaces the
+/// original. A restore never creates a file with this name.
 pub(super) const UNCONFIRMED_FILE: &str = "tier-owner.unconfirmed";
 
-/// A copy of the owner record. Older releases update neither this copy nor the claim in the
-/// catalog, so the copy reveals when such a release has advanced the record.
+/// A copy of the owner record. Older releases update the record itself, but neither this copy nor
+/// the ownership claim in the catalog. A record that is ahead of this copy was therefore last
+/// written by such a release.
 const OWNER_COPY_FILE: &str = "tier-owner.last";
 
 /// Reads the owner record. Returns `None` if it is missing or damaged.
@@ -46,15 +48,16 @@ pub(super) fn new_id(dir: &DataDir) -> Result<u64, IoError> {
 }
 
 pub(super) fn store(dir: &DataDir, owner: &Owner) -> Result<(), IoError> {
-    // The copy is optional, but a stale copy would wrongly suggest that an older release has
-    // updated the record.
+    // `OWNER_COPY_FILE` is optional, so remove it if it is not updated. A stale copy would wrongly
+    // suggest that an older release has updated the owner record.
     if is_disowned(owner) || write_record(dir, OWNER_COPY_FILE, &owner.encode()).is_err() {
         remove(dir, OWNER_COPY_FILE)?;
     }
     write_record(dir, OWNER_FILE, &owner.encode())
 }
 
-/// Whether the record advanced from `sequence` to `owner` only through writes by an older release.
+/// Whether the owner record's sequence number rose from `sequence` to `owner.sequence` only through
+/// writes by an older release.
 pub(super) fn is_advanced_by_older_release(dir: &DataDir, owner: &Owner, sequence: u64) -> bool {
     let last = read_file_prefix(&dir.root().join(OWNER_COPY_FILE), 4096).unwrap_or_default();
     sequence < owner.sequence
@@ -69,8 +72,9 @@ pub(super) fn claim(dir: &DataDir, owner: &Owner) -> Result<(), IoError> {
     confirm(dir)
 }
 
-/// Prevents the directory from writing to any bucket. It also gets an owner record that matches no
-/// bucket, which fences releases that do not know the marker file.
+/// Prevents the directory from writing to any bucket, by creating `READ_ONLY_FILE`. Older releases
+/// ignore that file, so the directory also gets an owner record that matches no bucket, which stops
+/// them from writing too.
 pub(super) fn make_read_only(dir: &DataDir) -> Result<(), IoError> {
     store(dir, &Owner { id: new_id(dir)?, sequence: 0, is_claimed: true })?;
     write_record(dir, READ_ONLY_FILE, b"This directory only reads its bucket.\n")
@@ -81,13 +85,13 @@ pub(super) fn confirm(dir: &DataDir) -> Result<(), IoError> {
     write_record(dir, ORIGIN_FILE, &current_origin(dir)?.encode())
 }
 
-/// Whether the directory may be a copy: its identity differs from the confirmed one. False if no
-/// directory was ever confirmed.
+/// Whether the data directory may be a copy of another one: its inode, creation time or machine
+/// differs from the values in `ORIGIN_FILE`. False if those values were never recorded.
 pub(super) fn may_be_copy(dir: &DataDir) -> bool {
     let path = dir.root().join(ORIGIN_FILE);
     if !path.exists() {
-        // The origin is recorded before the first catalog is saved, so a saved catalog means that
-        // the origin file was lost.
+        // `ORIGIN_FILE` is written before the bucket's catalog is first saved locally. If a saved
+        // catalog exists, `ORIGIN_FILE` was therefore lost, and a copy cannot be ruled out.
         return dir.root().join(SAVED_CATALOG_FILE).exists();
     }
     let recorded = read_file_prefix(&path, 4096).ok().and_then(|bytes| Origin::decode(&bytes).ok());

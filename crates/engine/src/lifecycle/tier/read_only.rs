@@ -37,7 +37,8 @@ pub(crate) async fn read_catalog(tier: &Tier) -> Result<StoredObject<RemoteCatal
     read_object(tier, CATALOG_KEY.to_owned(), RemoteCatalog::decode).await
 }
 
-/// Whether the catalog was written by a copied directory that the operator has not confirmed.
+/// Whether the catalog was written by a copy of a data directory, before the operator confirmed
+/// that the copy replaces the original.
 pub(crate) fn is_unconfirmed(catalog: &RemoteCatalog) -> bool {
     catalog.files.iter().any(|(name, _)| name == super::owner_file::UNCONFIRMED_FILE)
 }

@@ -28,8 +28,9 @@ pub(crate) fn load(
     if is_backup || is_read_only || claim.is_some_and(|claim| claim.is_fenced) {
         restrictions.set_superseded();
     }
-    // The saved copy of the bucket's catalog shows which topics are affected, so retention can
-    // continue for the other topics.
+    // If the local catalog is older than the saved copy of the bucket's catalog, this suspends
+    // retention for the topics in that copy. No engine-wide restriction is then needed, so
+    // retention continues for other topics.
     if has_tier && saved::load(dir).is_some_and(|saved| catalog.protect_if_behind(&saved.catalog)) {
         return;
     }

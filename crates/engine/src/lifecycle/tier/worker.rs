@@ -198,7 +198,8 @@ impl WorkerState {
             && !self.ownership.is_fenced()
     }
 
-    /// Makes the next round publish the catalog.
+    /// Makes the worker publish the catalog in the next iteration of its loop, even if the catalog
+    /// has not changed.
     fn request_publication(&self) {
         self.published_change_count.store(0, Ordering::Release);
     }

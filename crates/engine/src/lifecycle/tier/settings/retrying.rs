@@ -16,7 +16,7 @@ use futures_timer::Delay;
 use super::Tier;
 
 /// The delay before a write is retried. Some stores allow only one write per key per second, and
-/// the probe needs several in a row.
+/// `probe_store`, which tests a store before it is used, writes one key several times in a row.
 const WRITE_RETRY_DELAY: Duration = Duration::from_millis(1100);
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
 const BACKOFF_MAX: Duration = Duration::from_secs(2);

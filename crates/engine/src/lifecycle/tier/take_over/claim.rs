@@ -43,8 +43,9 @@ impl ManifestClaim {
                 // This includes the objects that a lost or outdated manifest does not list.
                 let mut listed = preview_claim(tier, incarnation).await?;
                 listed.generation = stored.as_ref().map_or(0, |stored| stored.generation);
-                // Without a stored manifest, objects that are absent from the listing were not
-                // necessarily trimmed.
+                // The bucket has no valid manifest, so the segments were found by listing its
+                // objects. Earlier segments that the listing lacks may have been lost rather than
+                // trimmed, so keep their entries from the local copy of the manifest.
                 if let Some(log) = log.filter(|_| stored.is_none()) {
                     let first = listed.segments.first().map_or(0, |first| first.base);
                     let before =
@@ -127,7 +128,8 @@ impl ManifestClaim {
 fn truncate_manifest(manifest: &mut RemoteManifest, offset: u64, log: &LocalLog) {
     manifest.segments.retain(|segment| segment.end <= offset);
     if manifest.segments.is_empty() {
-        // Trims of the diverged log do not apply to the local files.
+        // The bucket's diverged log may have been trimmed further than the local log. Move the
+        // start back, so that those trims do not delete local segments.
         manifest.start = manifest.start.min(log.local_start);
     }
     manifest.offsets.retain(|entry| entry.offset < offset);

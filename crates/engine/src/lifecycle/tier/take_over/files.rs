@@ -84,9 +84,9 @@ pub(super) fn draft_path(dir: &DataDir, id: PartitionId) -> PathBuf {
 /// Creates a partition directory that continues the bucket's log. Returns the path at which the
 /// previous directory is kept, if there was one.
 ///
-/// The new directory also gets the segments of the `previous` log. The engine removes each segment
-/// only after verifying or repairing its object, so the kept directory never has the only intact
-/// copy.
+/// The segments of the `previous` log are also linked or copied into the new directory. There, the
+/// engine removes a segment only after verifying or repairing its object in the bucket. The
+/// previous directory therefore never holds the only intact copy of a segment.
 pub(super) fn create_partition_dir(
     dir: &DataDir,
     entry: &PartitionEntry,
@@ -136,7 +136,8 @@ pub(super) fn adopt_manifest(
         let is_disproved = match comparison {
             LogComparison::Diverged(_) => false,
             LogComparison::Same { end, timestamp } if fork.excludes(end, timestamp) => true,
-            // The local log ends before the fork, so no offset was reused.
+            // A fork records where the local log may have reused the bucket's offsets. If the log
+            // has no message at or after the fork's offset, none was reused.
             _ => (log.end..manifest.end()).contains(&fork.offset),
         };
         if is_disproved {
@@ -166,8 +167,9 @@ pub(super) fn undo_local_trims(log: &LocalLog, manifest: &RemoteManifest) -> Res
         // These messages were trimmed before they were uploaded.
         replace(&log.path.join(gap_file_name(&(manifest.end()..log.start))), &[], 0o644)?;
         if log.local_start == log.start {
-            // The bucket's log ends with its last segment, so an empty segment must represent the
-            // gap. Otherwise a restore would reuse these offsets.
+            // The end of the bucket's log is derived from its last segment, so create an empty
+            // segment that stands for the trimmed offsets. Otherwise a restore from the bucket
+            // would assign these offsets again.
             if !log.segments.contains(&manifest.end()) {
                 replace(&log.path.join(segment_file_name(manifest.end())), &[], 0o644)?;
             }

@@ -116,14 +116,15 @@ fn lock_data_dir(path: &Path) -> Result<(DataDir, DirLock), TakeOverError> {
     }
 }
 
-/// Which side takes precedence. It is derived from the bucket's catalog, and stored in the marker
-/// because the take-over replaces that catalog.
+/// Whether the data directory or the bucket takes precedence when they are merged. This is derived
+/// from the bucket's catalog. The take-over replaces that catalog, so the result is stored in the
+/// [`INCOMPLETE_MARKER`] file for a retry to read.
 #[derive(Clone, Copy)]
 struct Precedence {
     /// The side whose names, options, groups and embedder's files apply.
     newer: MergeSide,
-    /// Whether the bucket was last written by a copied directory that the operator has not
-    /// confirmed.
+    /// Whether the bucket was last written by a copy of a data directory, before the operator
+    /// confirmed that the copy replaces the original.
     is_unconfirmed: bool,
 }
 

@@ -37,8 +37,9 @@ pub(super) struct TakeOverPlan<'a> {
 }
 
 impl<'a> TakeOverPlan<'a> {
-    /// Compares both sides and plans the take-over, without changing anything. `recorded` is the
-    /// precedence that an interrupted attempt chose.
+    /// Compares the data directory with the bucket and plans the take-over, without changing
+    /// anything. `recorded` is the precedence between the two that an earlier attempt chose, if
+    /// any.
     pub(super) fn prepare(
         dir: &'a DataDir,
         tier: &'a Tier,
@@ -182,8 +183,9 @@ impl<'a> TakeOverPlan<'a> {
             return self.add_partition(entry, manifest, gaps);
         };
         let is_extended = manifest.end() > log.end;
-        // If the bucket's log has an accepted gap beyond the local end, a repair could not extend
-        // the local files across it, so recreate the directory.
+        // Normally the local files are kept, and a repair later extends them from the bucket. A
+        // repair cannot cross a gap (offsets whose loss was accepted), so recreate the directory if
+        // the bucket's log has a gap beyond the local end.
         let kept = match gaps.iter().any(|gap| log.end < gap.end && gap.end <= manifest.end()) {
             true => {
                 files::create_partition_dir(self.dir, entry, manifest.clone(), gaps, Some(log))?

@@ -49,7 +49,8 @@ pub(super) struct TakeOverSurvey {
     /// The incarnations that have segments in the bucket, each with its highest generation.
     pub(super) uploaded_incarnations: BTreeMap<u64, u64>,
     ended_incarnations: HashSet<u64>,
-    /// The id under which the directory last owned a bucket, and the sequence that it reached.
+    /// The id under which the directory last owned a bucket, and the sequence number that the
+    /// bucket's catalog had then reached.
     owner: Option<(u64, u64)>,
 }
 
@@ -180,8 +181,8 @@ impl TakeOverSurvey {
         if is_local { MergeSide::Local } else { MergeSide::Bucket }
     }
 
-    /// Returns the merged catalog, and the bucket's partitions whose ids hold different messages
-    /// locally.
+    /// Returns the merged catalog, and a [`Divergence`] for each of the bucket's partitions whose
+    /// id conflicts with the local catalog in a way that cannot be resolved.
     pub(super) fn merge(
         &self,
         newer: MergeSide,
@@ -201,9 +202,9 @@ impl TakeOverSurvey {
         Ok((merged, diverged))
     }
 
-    /// Chooses the side that wins an id conflict. Returns `None` if the sides have diverged: the
-    /// bucket's partitions have messages, and no deletion, purge or operator's choice decides
-    /// between them.
+    /// Decides whether the local catalog or the bucket's catalog wins when they use one id for
+    /// different incarnations. Returns `None` if they have diverged: the bucket's partitions have
+    /// messages, and no deletion, purge or operator's choice decides between them.
     fn resolve_conflict(
         &self,
         conflict: &IdConflict,
@@ -284,8 +285,8 @@ fn catalog_for_orphans(
         (0..STREAMS_MAX).filter(|id| !local.has_stream(*id) && !remote.has_stream(*id)).collect();
     for id in dir.list_partitions().0 {
         streams.remove(&id.stream);
-        // This incarnation has a local directory, so a catalog rebuild lists it under its original
-        // id.
+        // An incarnation that has a local directory needs no placeholder, because rebuilding the
+        // catalog will list it under its original partition id.
         if let DirContents::Incarnation(incarnation) = dir.contents(id)? {
             unknown.remove(&incarnation);
         }

@@ -46,8 +46,9 @@ impl WorkerState {
         Ok((owner, generation))
     }
 
-    /// Advances the claim's sequence past the catalogs that an older release published from this
-    /// directory during a rollback.
+    /// Raises the sequence number of the catalog's ownership claim to that of `owner`, after a
+    /// temporary downgrade. An older release publishes catalogs and advances the owner file without
+    /// updating the claim, which would make the local catalog look outdated.
     pub(super) fn catch_up_claim(&self, view: &mut TierCatalogView, owner: &Owner) {
         if let Some(claim) = view.claim.filter(|claim| claim.owner == owner.id)
             && owner_file::is_advanced_by_older_release(&self.dir, owner, claim.sequence)

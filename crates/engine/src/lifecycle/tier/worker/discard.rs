@@ -83,8 +83,8 @@ pub(super) fn clear_conflict(dir: &DataDir) -> Result<(), IoError> {
         .try_for_each(|name| DecisionMarker::new(dir.root(), name).remove())
 }
 
-/// Removes an unconditional decision marker if the catalog was written, replaced or lost after the
-/// marker was created. Call it before the catalog is opened.
+/// Removes a discard approval that names no specific conflict, if the catalog was written, replaced
+/// or lost after the approval was created. Call it before the catalog is opened.
 pub(crate) fn expire_stale_marker(dir: &DataDir) -> Result<(), IoError> {
     let marker = DecisionMarker::new(dir.root(), DECISION_FILE);
     let decided = fs::metadata(marker.path()).ok().map(|it| (it.mtime(), it.mtime_nsec()));
@@ -94,8 +94,8 @@ pub(crate) fn expire_stale_marker(dir: &DataDir) -> Result<(), IoError> {
     if is_stale { marker.remove() } else { Ok(()) }
 }
 
-/// Removes a decision that refers to a different catalog from the opened one, whether or not this
-/// run reads the store.
+/// Removes the operator's discard approval if it was given for another version of the local catalog
+/// than the one just opened. This does not depend on access to the object store.
 pub(crate) fn expire_if_for_other_catalog(
     dir: &DataDir,
     opened: Option<OwnerClaim>,

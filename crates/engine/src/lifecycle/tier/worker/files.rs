@@ -24,7 +24,8 @@ pub(super) type FileVersions = Vec<Option<(u64, u64, i64, i64)>>;
 /// The name and contents of each file.
 type FileContents = Vec<(String, Vec<u8>)>;
 
-/// The state of the checked files at startup, before the embedder could change them.
+/// The state of the files registered with `Tier::checked_file`, as found at startup, before the
+/// embedder could change them.
 pub(super) struct FilesAtStartup {
     /// The files that were missing or damaged.
     lost: Vec<String>,
@@ -87,8 +88,9 @@ impl WorkerState {
         Ok(files.into_iter().collect())
     }
 
-    /// Saves the bucket's version of a file locally, because it may be the newer one. A failure is
-    /// only logged, so that a full disk does not stop uploads.
+    /// Saves the bucket's version of a file locally before the local version replaces it, because
+    /// the bucket's version may be the newer one. A failure is only logged, so that a full disk
+    /// does not stop uploads.
     fn save_replaced_copy(&self, name: &str, bytes: &[u8]) {
         let kept = format!("{name}.replaced");
         match saved::replace_private_file(&self.dir, &kept, bytes) {
@@ -97,15 +99,16 @@ impl WorkerState {
         }
     }
 
-    /// Restores the checked files where possible, and records their state.
+    /// Restores missing or damaged files registered with `Tier::checked_file` where possible.
+    /// Returns the names of those that are still lost, and the checksums of the others.
     pub(super) fn files_at_startup(&self) -> FilesAtStartup {
         let lost = self.restore_files();
         let sum = |name: &String| Some((name.clone(), xxh3(&self.read_file(name).ok()??)));
         FilesAtStartup { lost, intact: self.tier.file_checks.keys().filter_map(sum).collect() }
     }
 
-    /// Restores the checked files that are missing or damaged. Returns the names of the files that
-    /// could not be restored.
+    /// Restores the files registered with `Tier::checked_file` that are missing or damaged. Returns
+    /// the names of the files that could not be restored.
     fn restore_files(&self) -> Vec<String> {
         let is_lost = |name: &&String| matches!(self.read_file(name), Ok(None));
         let mut lost: Vec<String> = self.tier.file_checks.keys().filter(is_lost).cloned().collect();

@@ -36,8 +36,9 @@ pub(super) struct CatalogPublisher<'a> {
     /// bucket's catalog.
     unverified_view: Option<TierCatalogView>,
     files_at_startup: FilesAtStartup,
-    /// Whether the directory was unconfirmed at the start of the round. This ensures that a
-    /// confirmation is published before anything is deleted.
+    /// Whether the data directory may be a copy that the operator has not confirmed as the bucket's
+    /// owner. It is sampled once at the start of each publishing round, so that a confirmation
+    /// reaches the bucket before any object is deleted.
     is_provisional: bool,
     published_file_versions: FileVersions,
     last_checked: Instant,
@@ -151,11 +152,14 @@ impl<'a> CatalogPublisher<'a> {
             self.save_local_copy(newest, view.pending_directories);
         }
         state.store_owner(&self.bucket.owner(), self.generation)?;
-        // Remove the markers, so that they do not apply to a later loss or conflict.
+        // Remove the files with which the operator approved a claim or a discard, so that they do
+        // not apply to a later loss of the bucket's catalog or to a later conflict.
         owner_file::remove(&state.dir, CLAIM_MARKER)?;
         discard::clear_conflict(&state.dir)?;
         self.last_checked = Instant::now();
-        // If the directory was confirmed meanwhile, its tombstones still have to be published.
+        // A catalog is published without its tombstones while ownership is unconfirmed. If the
+        // operator confirmed it during this update, do not mark the catalog as published, so that
+        // the next round publishes the tombstones.
         if self.is_provisional == state.ownership.is_provisional() {
             state.published_change_count.store(changes + 1, Ordering::Release);
         }
@@ -180,8 +184,8 @@ impl<'a> CatalogPublisher<'a> {
             if !conflict.is_discard_approved() {
                 conflict.report().unwrap_or_else(|error| state.events.tier_not_saved(&error));
                 if saved::load(&state.dir).is_none_or(|saved| saved.catalog != *stored) {
-                    // Startup did not know about these changes, so the topics' retention settings
-                    // may be outdated.
+                    // The bucket's catalog has changes that were not in its local copy at startup,
+                    // so the topics' retention settings in use may be outdated.
                     state.ownership.restrictions.set_policy_unverified();
                     self.save_local_copy(stored.clone(), view.pending_directories.clone());
                 }
@@ -199,8 +203,8 @@ impl<'a> CatalogPublisher<'a> {
         self.unverified_view = None;
         state.ownership.restrictions.set_verified();
         state.status().is_outdated = false;
-        // The decision is fully applied to the local catalog, so it can be removed even if this run
-        // does not publish that catalog.
+        // Any discard that the operator approved is committed to the local catalog at this point,
+        // so the approval can be removed even if this run never publishes that catalog.
         Ok(discard::clear_conflict(&state.dir)?)
     }
 
