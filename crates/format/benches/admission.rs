@@ -18,7 +18,8 @@ use corelog_format::{
 };
 use timing::{Case, Measurement, measure};
 
-/// The total size of the batches that a cold case cycles through.
+/// The total size of the batches that a cold-cache benchmark cycles through. It must exceed the
+/// last-level CPU cache.
 const COLD_BYTES: usize = 256 * 1024 * 1024;
 
 struct BatchShape {

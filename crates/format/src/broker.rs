@@ -54,8 +54,8 @@ pub fn decode_users(file: &[u8]) -> Result<&str, EnvelopeError> {
     }
 }
 
-/// Returns the header that precedes `body` in a cluster node's checkpoint. `version` is the
-/// cluster's compatibility level.
+/// Returns the header that precedes `body` in a cluster node's checkpoint. `version` is the format
+/// version to record, which is the cluster's compatibility level.
 pub fn checkpoint_header(version: u32, body: &[u8]) -> Vec<u8> {
     [&CHECKPOINT_MAGIC[..], &version.to_le_bytes(), &xxh3(body).to_le_bytes()].concat()
 }

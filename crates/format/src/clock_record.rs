@@ -3,10 +3,11 @@
 use crate::layout::{Field, clock_record as at};
 use crate::slots::{self, SLOT_LEN, Slot, SlotError, SlotRecord};
 
-/// A durable upper bound on the engine's timestamps, raised in advance.
+/// A durable upper bound on the engine's timestamps. It is raised before any timestamp exceeds it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClockRecord {
-    /// Incremented by every write. The slot with the higher sequence is the current one.
+    /// Incremented by every write. The file holds two copies (slots) of the record, and the one
+    /// with the higher sequence is current.
     pub sequence: u64,
     /// The upper bound in microseconds. No batch has a later `base_timestamp`. At startup, every
     /// shard's clock starts from this value.

@@ -105,7 +105,8 @@ pub enum FormatErrorKind {
         /// The kind code found.
         found: u8,
     },
-    /// A stored batch verifies, but has a section that this version does not support. It is not damaged.
+    /// A stored batch has valid checksums, but its header uses an extension that this version does
+    /// not support. The batch is not damaged.
     #[error("this batch has a newer format; use the server that wrote it")]
     NewerFormat {
         /// The length of the batch.

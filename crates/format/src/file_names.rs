@@ -50,7 +50,7 @@ pub enum QuarantineKind {
     Batches,
     /// The complete copy of an altered tail: a tail with damage that a crash cannot explain.
     Altered,
-    /// Any other file, such as an incomplete copy of an altered tail.
+    /// Any other file, such as an unfinished copy that would have become an `Altered` file.
     Other,
 }
 
@@ -142,8 +142,8 @@ pub fn parse_gap_file_name(name: &str) -> Option<Range<u64>> {
     (!offsets.is_empty() && gap_file_name(&offsets) == name).then_some(offsets)
 }
 
-/// Name of the empty marker file that lets a cluster node distinguish a partition's directory from
-/// earlier copies.
+/// The name of the empty marker file that records a partition directory's generation number. A
+/// cluster node uses the number to detect that the directory was replaced by an older copy.
 pub fn generation_file_name(generation: u64) -> String {
     format!("{generation:0OFFSET_DIGITS$}.generation")
 }

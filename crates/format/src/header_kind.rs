@@ -1,6 +1,6 @@
 //! The fifteen kinds of typed values that user headers and options hold.
 
-/// The type of a header value. Other codes are preserved: see
+/// The type of a header value. A value whose type code is not listed here is preserved as
 /// [`HeaderValue::Unknown`](crate::HeaderValue).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[repr(u8)]

@@ -23,7 +23,8 @@ pub struct Mark {
 /// A partition's metadata, stored beside its segments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Manifest {
-    /// Incremented by every write. The slot with the higher sequence is the current one.
+    /// Incremented by every write. The file holds two copies (slots) of the manifest, and the one
+    /// with the higher sequence is current.
     pub sequence: u64,
     /// A number that is new each time the partition is created or purged. It distinguishes this
     /// partition's files from those of an earlier partition with the same id.

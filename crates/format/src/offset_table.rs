@@ -14,7 +14,8 @@ pub const OFFSET_ENTRIES_MAX: usize = ((16 << 20) - at::LEN) / entry::LEN;
 /// The stored offsets of one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OffsetTable {
-    /// Incremented by every write. The slot with the higher sequence is the current one.
+    /// Incremented by every write. The file holds two copies (slots) of the table, and the one with
+    /// the higher sequence is current.
     pub sequence: u64,
     /// The incarnation of the partition.
     pub incarnation: u64,

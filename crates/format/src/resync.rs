@@ -7,12 +7,15 @@
 //! A message payload may itself contain batches. Which candidates a caller accepts depends on what
 //! it knows and must guarantee:
 //!
-//! | caller | knows | if a candidate is ambiguous |
-//! | --- | --- | --- |
-//! | [`Walk`](crate::tier::Walk): polls, scrubs, repairs, uploads | the first and last offset | rejects it, because a payload must never be served as a batch |
-//! | recovery | the first offset | accepts it, even inside the damaged batch: an offset must never be reused |
-//! | the engine's quarantine | no offset | accepts it: the caller confirms each run of batches by its last batch |
-//! | `corelog-dump` | perhaps not even the partition | picks the likeliest: it also salvages files with bytes removed or inserted |
+//! - [`Walk`](crate::tier::Walk), which polls, scrubs, repairs and uploads use, knows the first and
+//!   the last offset. It rejects an ambiguous candidate, because a payload must never be served as
+//!   a batch.
+//! - Recovery knows only the first offset. It accepts an ambiguous candidate, even inside the
+//!   damaged batch, because overlooking a real batch could cause its offsets to be reused.
+//! - The engine's scan of quarantined files knows no offset. It accepts an ambiguous candidate, and
+//!   its caller confirms each run of consecutive batches by checking the last one.
+//! - `corelog-dump` may not even know the partition. It picks the most likely candidate, because it
+//!   also salvages files in which bytes were removed or inserted.
 
 use crate::batch::newer_format::PRODUCER_SECTION_END;
 use crate::scan::first_nonzero;

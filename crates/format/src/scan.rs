@@ -104,7 +104,8 @@ enum VerifyLevel {
 enum ScanState {
     /// `position` is at a batch boundary: a batch, zeros or the end of the file come next.
     Batches,
-    /// The scan is skipping zeros. All bytes from `from` up to `position` are zero.
+    /// The scan is skipping zeros. All bytes from `start_position` up to the scan's current
+    /// position are zero.
     Zeros {
         from: u64,
     },
@@ -246,8 +247,7 @@ impl Scan {
     }
 }
 
-/// Parses a window that begins at a batch boundary. `left` is the number of bytes remaining in the
-/// file.
+/// Parses a window that begins at a batch boundary.
 fn parse_window(window: &[u8], left: u64, verify_level: VerifyLevel) -> ParseOutcome<'_> {
     let have = window.len() as u64;
     let header_need = left.min(BATCH_HEADER_LEN as u64);
@@ -257,8 +257,8 @@ fn parse_window(window: &[u8], left: u64, verify_level: VerifyLevel) -> ParseOut
     if have < header_need {
         return ParseOutcome::NeedBytes(header_need);
     }
-    // An all-zero header cannot be a batch, because its length would be 0. A zero in a single field
-    // has no special meaning.
+    // An all-zero header cannot be a batch, because its length would be 0, so it may be the start
+    // of the file's unused space. A header that is only partly zero is parsed as usual.
     if first_nonzero(&window[..header_need as usize]).is_none() {
         return ParseOutcome::Zeros;
     }

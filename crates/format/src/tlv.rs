@@ -39,9 +39,9 @@ impl Field<'_> {
 
 /// Checks the structure of a whole block and returns the number of its pairs.
 ///
-/// Admission runs this for every frame, so a valid field costs only one load and one branch. The
-/// exact error is determined separately, after a failure. The work is bounded by the input length,
-/// because a field takes at least six bytes.
+/// This runs for every frame of every appended batch, so it is written to cost only one load and
+/// one branch per valid field. The exact error is determined separately, after a failure. The work
+/// is bounded by the input length, because a field takes at least six bytes.
 #[inline]
 pub(crate) fn check_structure(bytes: &[u8]) -> Result<u32, FormatError> {
     let mut at = 0;

@@ -1,8 +1,9 @@
 //! The block of user headers that follows a payload. Keys are strings, and values may be of any
 //! kind.
 //!
-//! There are two levels of validation. Admission checks only the structure, because real clients
-//! may send keys of other kinds. `UserHeaders::decode` and iteration reject such keys.
+//! There are two levels of validation. An append checks only the block's structure, because real
+//! clients may send keys that are not strings. `UserHeaders::decode` and iteration reject such
+//! keys.
 
 use std::iter::FusedIterator;
 
@@ -31,7 +32,8 @@ impl<'a> UserHeaders<'a> {
         Ok(UserHeaders { bytes })
     }
 
-    /// Checks only the structure, as admission does. Keys may be of any kind.
+    /// Checks only the block's structure, as the validation of an appended batch does. Keys need
+    /// not be strings.
     pub fn decode_structure(bytes: &'a [u8]) -> Result<Self, FormatError> {
         tlv::check_structure(bytes)?;
         Ok(UserHeaders { bytes })

@@ -4,7 +4,8 @@ use corelog_format::layout::{self, Field};
 
 const DOCUMENT: &str = include_str!("../../../docs/format.md");
 
-/// The fields of each documented record, with the name in its table's marker in the document.
+/// The name and the fields of each documented record. In the document, the line `<!-- fields: NAME
+/// -->` precedes the record's table.
 const TABLES: [(&str, &[Field]); 11] = [
     ("batch_header", &layout::batch_header::FIELDS),
     ("frame_header", &layout::frame_header::FIELDS),

@@ -46,7 +46,7 @@ impl Ring {
     }
 
     /// Creates a ring with three one-block groups of two records each. The head marks the first
-    /// `synced` groups as synced.
+    /// `synced_groups` groups as synced.
     fn with_three_groups(synced: u64) -> Ring {
         let mut ring = Ring::starting_at(0);
         (0..3).for_each(|_| ring.push(&[b"first", b"other"], 0));
@@ -219,7 +219,7 @@ fn a_group_embedded_in_a_payload_is_ignored() {
     assert_eq!(intact_and_damaged_offsets(&with_embedded_group(salt).scan()), (vec![0], vec![]));
     assert_eq!(with_embedded_group(0).with_flipped_bit(0).scan().records, []);
     // Control case: with the outer header damaged, an embedded group with the correct salt is
-    // accepted. Only the salt prevents this.
+    // accepted. This shows that the previous assertion holds only because of the wrong salt.
     assert_eq!(
         intact_and_damaged_offsets(&with_embedded_group(salt).with_flipped_bit(0).scan()),
         (vec![666], vec![])

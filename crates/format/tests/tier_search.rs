@@ -22,8 +22,9 @@ fn batches(offsets: Range<u64>) -> Vec<u8> {
     offsets.flat_map(|offset| stamped_batch(offset, &vec![7; 90 * offset as usize])).collect()
 }
 
-/// Walks the offsets below `end`. Asserts that the result covers them all and is the same for every
-/// chunk size.
+/// Runs a `Walk` over `log`, which should hold the offsets `0..end`. Asserts that each offset is
+/// reported, in a batch or as lost, and that the result is the same for every chunk size in
+/// `chunks`.
 fn walk(log: &[u8], end: u64, hints: &[IndexEntry], chunks: &[usize]) -> Vec<Found> {
     let in_chunks = |len| {
         let mut found = Vec::new();

@@ -204,7 +204,7 @@ mod tests {
         let pool = BufPool::new(3 * BLOCK);
         let a = pool.alloc(2 * BLOCK).expect("within the limit");
         assert!(pool.alloc(2 * BLOCK).is_none(), "four blocks out of three");
-        // The buffer is frozen to one block, but still counts as two.
+        // Only one block remains visible after `freeze`, but both blocks count against the budget.
         let bytes = a.freeze(BLOCK);
         let clone = bytes.clone();
         drop(bytes);

@@ -158,14 +158,15 @@ pub trait File: 'static {
     /// transfers and EINTR.
     fn read_at(&self, at: u64, len: usize) -> impl Future<Output = Result<Self::Bytes, IoError>>;
 
-    /// Writes all of `bytes` at `at` (both multiples of [`BLOCK`]). On success the device has all
-    /// the bytes: they are `written`, or `durable` with [`Open::dsync`]. After an error, any block
-    /// of the range may hold old or new bytes. Dropping the future does not stop the write.
+    /// Writes all of `bytes` at `at` (both multiples of [`BLOCK`]). On success the device has
+    /// received all the bytes, but only [`Open::dsync`] guarantees that they are durable. After an
+    /// error, any block of the range may hold old or new bytes. Dropping the future does not stop
+    /// the write.
     fn write_at(&self, bytes: Self::Bytes, at: u64) -> impl Future<Output = Result<(), IoError>>;
 
     /// Runs [`File::write_at`] in a new task, which calls `then` with the result, on this thread
-    /// and after this call has returned. A caller that has nothing else to await thus needs one
-    /// task instead of two.
+    /// and after this call has returned. This saves the caller from spawning a task of its own just
+    /// to await the write.
     fn write_then<S: Spawn>(
         self: &Rc<Self>,
         spawn: &S,
@@ -195,8 +196,8 @@ pub trait File: 'static {
     fn set_len(&self, len: u64) -> impl Future<Output = Result<(), IoError>>;
 
     /// Returns the length in bytes. Before the first other operation on the handle, this may be the
-    /// length at the time of opening. Only recovery should call it: afterwards the appender knows
-    /// the logical end.
+    /// length at the time of opening. Only recovery should call it: afterwards, the code that
+    /// appends to the file tracks where its data ends.
     fn len(&self) -> impl Future<Output = Result<u64, IoError>>;
 
     /// Identifies the device that holds the file. The data directory's device is 0.

@@ -16,8 +16,9 @@ pub trait Clock: Clone + 'static {
         self.now_us()
     }
 
-    /// The time to use for expiring data: [`Clock::now_us`] without forward jumps that are too
-    /// recent to trust, because a deletion cannot be undone.
+    /// The time to use for expiring data: [`Clock::now_us`], ignoring recent forward jumps of the
+    /// wall clock. Such a jump may be a mistake, and data that was deleted because of it could not
+    /// be restored.
     fn settled_us(&self) -> u64 {
         self.now_us()
     }

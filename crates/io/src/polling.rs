@@ -1,5 +1,5 @@
-//! Decides how long a thread busy-polls before it sleeps. Application threads that wait for a
-//! shard, the shards and the ring executor all use this policy.
+//! Decides how long a thread busy-polls before it sleeps. This policy is used by the shards, by the
+//! io_uring executor, and by application threads that wait for a shard.
 //!
 //! A thread yields its CPU while it polls, because the kernel may need that CPU to complete the
 //! I/O. Each thread keeps a credit: the time that polling has saved, minus the time that it has
@@ -13,26 +13,28 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-/// How long a thread polls for a response or an I/O completion and, below, how long a shard then
-/// polls for the next request.
+/// The maximum time that a thread busy-polls for a response or an I/O completion. The next constant
+/// limits how long a shard busy-polls for a new request after it has responded.
 const RESPONSE_POLL_NS: u64 = 400_000;
 const REQUEST_POLL_NS: u64 = 50_000;
 /// How long a polling thread spins before it yields the CPU.
 const YIELD_INTERVAL_NS: u64 = 2_000;
 /// The assumed cost of a sleep and a wake-up.
 const WAKE_UP_COST_NS: i64 = 30_000;
-/// A longer pause between two checks means that another thread has had the CPU.
+/// If more time than this passes between two checks of the polling loop, the thread is assumed to
+/// have been preempted.
 const PREEMPTION_GAP_NS: u64 = 200_000;
-/// The credit that a thread has at first and after each pause and, below, the most that it can
-/// accumulate.
+/// A thread's polling credit at first and after each pause. The credit grows by the time that
+/// polling saves, and shrinks by the time that it wastes. When it runs out, the thread pauses
+/// polling.
 const INITIAL_CREDIT_NS: i64 = 300_000;
 const CREDIT_MAX_NS: i64 = 10_000_000;
 /// The bounds of the pause during which a thread does not poll after its credit has run out. The
 /// pause doubles each time, until the credit reaches its maximum again.
 const PAUSE_MIN_NS: u64 = 8_000_000;
 const PAUSE_MAX_NS: u64 = 2_000_000_000;
-/// A pause lasts at least this multiple of the time by which the credit was overdrawn, up to the
-/// maximum pause.
+/// When a thread has wasted more time on polling than its credit allowed, it pauses polling for at
+/// least the excess times this factor, up to `POLLING_PAUSE_MAX_NS`.
 const PAUSE_TO_DEBT_RATIO: u64 = 100;
 
 thread_local! {
@@ -166,8 +168,8 @@ impl PollingPeriod<'_> {
                     WAKE_UP_COST_NS
                 }
             } else if polled_ns >= self.limit_ns {
-                // The timeout wasted CPU time but delayed nothing, so only a quarter of it is
-                // charged.
+                // Polling until the limit wasted CPU time but added no latency, so only a quarter
+                // of that time is deducted from the thread's polling credit.
                 -(self.limit_ns as i64 / 4)
             } else if self.is_forced || now_ns < *yield_ns.get_or_insert(now_ns + YIELD_INTERVAL_NS)
             {

@@ -46,8 +46,8 @@ pub trait ObjectStore: Debug + 'static {
     fn list(&self, directory: &str) -> Request<Vec<(String, u64)>>;
 
     /// Removes the leftovers of interrupted writes, such as incomplete multipart uploads. The
-    /// caller has claimed the store with `generation`, so no earlier owner's upload can be
-    /// published any more. By default it does nothing.
+    /// caller must have become the store's owner with `generation`. Uploads of earlier owners can
+    /// then no longer be published, so removing them is safe. By default it does nothing.
     fn remove_unfinished(&self, generation: u64) -> Request<()> {
         let _ = generation;
         Box::pin(std::future::ready(Ok(())))

@@ -8,7 +8,6 @@ const ROUNDS: usize = 101;
 
 pub(crate) struct Case<'a> {
     pub(crate) name: String,
-    /// The number of bytes that one call processes.
     pub(crate) bytes: usize,
     /// Performs the measured operation once.
     pub(crate) run: Box<dyn FnMut() + 'a>,

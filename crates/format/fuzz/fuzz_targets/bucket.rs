@@ -56,8 +56,9 @@ fn check_key(text: &str) {
     assert!(Fork::parse(text).is_none_or(|fork| fork.file_name() == text));
 }
 
-/// Asserts that every offset is reported once, in a batch or as lost, however the download is
-/// split.
+/// Feeds `log` to a [`Walk`] as a downloaded segment. Asserts that each offset is reported exactly
+/// once, either as part of a batch or as lost, and that the result does not depend on the size of
+/// the downloaded chunks.
 fn check_segment(log: &[u8]) {
     let [count, chunk, missing, indexed, ..] = xxh3(log).to_le_bytes();
     let base = u64_at(log, 8).min(u64::MAX / 2);

@@ -20,8 +20,8 @@ struct Ring {
 }
 
 impl Ring {
-    /// Writes one group for each pair of bytes in `plan`. The pair selects the number of records
-    /// and their size.
+    /// Builds a ring with one group (records that are written together) for each pair of bytes in
+    /// `plan`. The first byte selects the number of records, and the second their size.
     fn write(start: u64, plan: &[u8]) -> Ring {
         let (sequence, salt, shards, is_closed) = (1, 0x5a17, 1, false);
         let mut head =
@@ -101,8 +101,9 @@ fuzz_target!(|bytes: &[u8]| {
         let found = &ring.bytes[..len][record.batch.clone()];
         assert!(ring.written.iter().any(|(at, batch)| *at == record.position && batch == found));
     }
-    // Every written record must be either found or lost. This does not hold with forged headers,
-    // because a forged group may hide real groups.
+    // The scan must either return each written record or report its position as lost. The check is
+    // skipped if headers were forged, because a forged group header may make the scan skip real
+    // records.
     for (at, _) in ring.written.iter().filter(|_| !forges) {
         let is_found = scan.records.iter().any(|record| record.position == *at);
         assert!(is_found != scan.lost.iter().any(|lost| lost.contains(at)), "record at {at}");

@@ -1,5 +1,6 @@
-//! Fuzzes the segment scan with partly valid files. Windows of any size must give the same steps as
-//! the whole file, every call must make progress, and the final step must be correct.
+//! Fuzzes the segment scan with partly valid files. Scanning a file in windows of any size must
+//! give the same results as scanning it at once, every call must make progress, and the last result
+//! must correctly classify the log as complete, torn or corrupt.
 #![no_main]
 
 use corelog_format::{BatchBuilder, Expect, Message, Scan, Step, admit, scan};
@@ -7,7 +8,8 @@ use libfuzzer_sys::arbitrary::{Result, Unstructured};
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|input: &[u8]| {
-    // Running out of fuzzer input only ends the file. It is not a failure.
+    // An error only means that the fuzzer's input ran out while the segment was being generated, so
+    // it is not a failure.
     let _ = run(&mut Unstructured::new(input));
 });
 

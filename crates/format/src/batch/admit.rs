@@ -46,7 +46,7 @@ pub fn admit(bytes: &[u8]) -> Result<Admitted, FormatError> {
 /// Like [`admit`], but reuses the buffer of an earlier batch: see [`Admitted::into_scratch`].
 ///
 /// # Errors
-/// As [`admit`]; the scratch is then dropped.
+/// The errors of [`admit`]. On an error, `scratch` is dropped.
 pub fn admit_with(bytes: &[u8], scratch: Vec<u8>) -> Result<Admitted, FormatError> {
     validate::<true>(bytes, scratch)
 }
@@ -114,7 +114,8 @@ pub(super) fn check_batch_checksum(header: &BatchHeader, computed: u64) -> Resul
 }
 
 impl Admitted {
-    /// The header as it was sent, or as it was last stamped.
+    /// The header as the producer sent it, with the changes of the last [`Admitted::stamp`] call,
+    /// if any.
     pub fn header(&self) -> &BatchHeader {
         &self.header
     }

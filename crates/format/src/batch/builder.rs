@@ -94,8 +94,8 @@ impl BatchBuilder {
     /// `UserHeaders` if it is invalid: see [`BuildError`]. The builder is then unchanged.
     pub fn push(&mut self, message: Message<'_>) -> Result<(), BuildError> {
         let (earliest, latest) = self.timestamp_range_with(message.origin_timestamp)?;
-        // Check the size before copying anything. Only the length of typed headers is still
-        // unknown.
+        // Check the size before copying anything. This does not count user headers that are not
+        // encoded yet, so `put_frame` checks again after encoding them.
         self.check_frame_fits(message.payload.len().saturating_add(message.encoded_headers_len()))?;
         let before = self.bytes.len();
         if let Err(error) = self.put_frame(&message) {
@@ -130,7 +130,9 @@ impl BatchBuilder {
         let headers_length = self.bytes.len() - headers_start;
         check_batch_size_limit(start, self.bytes.len())?;
 
-        // The checksum field temporarily holds the origin timestamp: see the module documentation.
+        // The checksum covers the timestamp delta, which is unknown until the batch is finished.
+        // Until then, the checksum field holds the origin timestamp from which the delta is
+        // computed.
         at::CHECKSUM.put_u64(&mut header, message.origin_timestamp);
         at::ID.put_u128(&mut header, message.id);
         at::OFFSET_DELTA.put_u32(&mut header, self.message_count);

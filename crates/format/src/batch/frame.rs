@@ -56,8 +56,9 @@ impl<'a> Frame<'a> {
     /// Compares the stored checksum with the frame's bytes.
     #[inline(always)]
     pub(super) fn check_checksum(&self, base: usize) -> Result<(), FormatError> {
-        // The CPU's prefetcher stops at page boundaries, so prefetch explicitly. Skip this for a
-        // batch's first frame, which may be its only frame.
+        // The CPU's prefetcher stops at page boundaries, so prefetch the following frames
+        // explicitly. Skip this for a batch's first frame, so that a batch with a single message
+        // prefetches nothing.
         if base > super::BATCH_HEADER_LEN {
             for line in (0..self.bytes.len().min(PREFETCH_BYTES)).step_by(64) {
                 let ahead = self.bytes.as_ptr().wrapping_add(PREFETCH_BYTES + line);

@@ -4,7 +4,7 @@
 //! stamps it with its partition, offset and time. `unverified` parses bytes from a disk or a
 //! socket, and `verified` gives access to their frames. `slice` selects a range for a poll, and
 //! `appendable` converts it back into a producer's batch. All of them build on `header`, `frame`
-//! and `walk`.
+//! and `frame_iteration`.
 
 mod admit;
 mod appendable;

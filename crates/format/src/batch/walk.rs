@@ -1,4 +1,4 @@
-//! The iteration over a batch's frames that admission and verification share.
+//! Iterates over a batch's frames. It is used to validate both new and stored batches.
 
 use crate::{FormatError, FormatErrorKind};
 

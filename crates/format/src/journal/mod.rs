@@ -24,10 +24,11 @@ pub const JOURNAL_BYTES_MIN: u64 = 256 << 10;
 pub const JOURNAL_BYTES_MAX: u64 = 4 << 30;
 /// The exclusive upper bound on the size of a journaled batch, in bytes.
 pub const JOURNAL_BATCH_BYTES: usize = 64 << 10;
-/// The space in bytes that is enough for a group with one record of the maximum size.
+/// The space in bytes that is enough for a group (the records of one journal write) that holds one
+/// record of the maximum size.
 pub const JOURNAL_GROUP_ROOM: u64 = JOURNAL_BATCH_BYTES as u64 + BLOCK;
 
-/// The alignment of groups in the ring, in bytes.
+/// Each group of records in the ring starts at a multiple of this size.
 const BLOCK: u64 = 4096;
 
 /// The file name of a shard's journal.
@@ -44,17 +45,18 @@ pub fn parse_journal_file_name(name: &str) -> Option<u32> {
 /// The metadata at the start of a journal file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct JournalHead {
-    /// Incremented by every write. The slot with the higher sequence is the current one.
+    /// Incremented by every write. The file holds two copies (slots) of the head, and the one with
+    /// the higher sequence is current.
     pub sequence: u64,
     /// A random value that is mixed into the checksum of every group and record header.
     pub salt: u64,
     /// The size of the ring in bytes.
     pub size: u64,
-    /// Position of the oldest group that is still needed.
+    /// The position of the oldest group of records that recovery still needs.
     pub start: u64,
     /// Everything from `start` up to this position was synced. Later data may have been synced too.
     pub synced: u64,
-    /// The shard count of the engine that wrote it.
+    /// The shard count of the engine that wrote the journal.
     pub shards: u32,
     /// The journal was closed and ends at `synced`.
     pub is_closed: bool,

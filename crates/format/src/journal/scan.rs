@@ -1,8 +1,9 @@
 //! Finds a journal's records, and distinguishes an interrupted write from damage.
 //!
-//! In a ring buffer, the bytes after an invalid region do not show what caused it. The scan uses
-//! the highest `synced` position in the head or in any group instead. An invalid region below that
-//! position is damage, and one at or above it is a torn write.
+//! A ring buffer is overwritten in place, so the bytes after an invalid region do not show which of
+//! the two caused it. Instead, the scan uses the highest `synced` position that is recorded in the
+//! journal's head or in any group header. An invalid region below that position is damage, and one
+//! at or above it is a torn write.
 
 use std::ops::Range;
 

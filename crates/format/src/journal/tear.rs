@@ -3,9 +3,12 @@
 
 use std::fmt::{self, Display};
 
-/// Records that a partition's journaled batches from `offset` on followed a torn write and were not
-/// replayed. Those batches are copied to the partition's quarantine, and this record is encoded in
-/// the copy's file name, so that later damage to the journal cannot change the decision.
+/// Records that recovery did not replay a partition's journaled batches from `offset` on, because
+/// they followed a torn write.
+///
+/// Those batches are copied to a file in the partition's quarantine, whose name encodes this
+/// record. A later recovery therefore stops at the same offset, even if the journal has been
+/// damaged in the meantime.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct JournalTear {
     /// The end offset of the log after the replay.

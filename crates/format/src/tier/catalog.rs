@@ -18,7 +18,8 @@ const OWNER_MAGIC: [u8; 8] = *b"CLOGTOWN";
 pub struct RemoteCatalog {
     /// The [`Owner::id`] of the data directory that may write to the bucket.
     pub owner: u64,
-    /// Incremented by each start of the owner and by each restore.
+    /// Incremented each time the engine that owns the bucket starts, and by each restore from the
+    /// bucket.
     pub generation: u64,
     /// Incremented by each write.
     pub sequence: u64,

@@ -32,9 +32,9 @@ impl Fork {
     }
 }
 
-/// Returns the key under which the bucket's owner preserved a superseded manifest in `generation`.
-/// The objects that it lists hold a divergent history of the partition. They are kept until that
-/// manifest or the partition is deleted.
+/// Returns the object key of a copy of a partition's old bucket manifest, saved in `generation`
+/// because the log had diverged from it. The segments that the copy lists hold the old messages at
+/// offsets that were assigned again. They are kept until the copy or the partition is deleted.
 pub fn kept_manifest_key(incarnation: u64, generation: u64) -> String {
     format!("{incarnation}/kept-{generation}")
 }

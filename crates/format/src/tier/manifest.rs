@@ -62,9 +62,9 @@ pub struct RemoteSegment {
     pub generation: u64,
     /// Distinguishes repeated uploads of the same segment in one generation.
     pub attempt: u64,
-    /// Length of the log.
+    /// The length of the segment's `.log` file.
     pub bytes: u64,
-    /// XXH3-64 of the log.
+    /// XXH3-64 of the segment's `.log` file.
     pub checksum: u64,
     /// XXH3-64 of the index.
     pub index_checksum: u64,

@@ -22,7 +22,8 @@ pub struct Summary {
     pub last_timestamp: u64,
     /// Whether any batch has a lower timestamp than an earlier batch.
     pub time_goes_back: bool,
-    /// The first damaged range. A later batch of a newer format takes precedence.
+    /// The first range of unreadable messages. If a later range is unreadable because it has a
+    /// newer format, that range is stored instead.
     pub lost: Option<Lost>,
     /// The number of messages that cannot be read.
     pub lost_messages: u64,
@@ -61,7 +62,7 @@ impl Summary {
         }
     }
 
-    /// Ends the walk, and returns the checksum of the bytes.
+    /// Finishes verifying the segment, and returns the checksum of all bytes passed to `feed`.
     pub fn finish(&mut self) -> u64 {
         if let Some(walk) = self.walk.take() {
             walk.finish(&mut |found| self.record_item(found));
@@ -74,8 +75,9 @@ impl Summary {
         self.sound_end
     }
 
-    /// Whether the `stored` index matches the computed index. `stored` may lack entries that follow
-    /// damage, because it may have been written before the damage occurred.
+    /// Whether the `stored` index matches the computed index. The computed index has extra entries
+    /// for the batches after damaged ranges. `stored` may lack these, because it may have been
+    /// written before the damage occurred.
     pub fn confirms(&self, stored: &[IndexEntry]) -> bool {
         let mut stored = stored.iter().peekable();
         let is_explained = |entry: &IndexEntry| {

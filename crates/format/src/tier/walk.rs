@@ -1,10 +1,16 @@
 //! Verifies a streamed segment, or a range of it, and finds the intact batches after damage.
 //!
-//! Polls, scrubs, repairs and uploads all use this search, so every copy of a segment serves the
-//! same batches. The end of a damaged batch is taken from its header or its intact frames, if the
-//! next header is found there. Otherwise the bytes are searched for a header. A payload may itself
-//! contain batches, so a run of batches found by searching is accepted only if it reaches an index
-//! entry, is longer than any payload, or is the final run and ends at the last offset.
+//! Polls, scrubs, repairs and uploads all use this code, so every copy of a segment serves the same
+//! batches.
+//!
+//! The end of a damaged batch is computed from its header or its intact frames, and is trusted if
+//! the next batch header is found there. Otherwise the following bytes are searched for a header. A
+//! message payload may itself contain batches, so a run of consecutive batches found by searching
+//! is accepted only if it:
+//!
+//! - includes a batch that the index lists,
+//! - is longer than any payload can be, or
+//! - is the last run in the data and ends at the expected end offset.
 
 use std::ops::Range;
 
@@ -41,23 +47,24 @@ pub struct Lost {
 #[derive(Debug)]
 pub struct Walk {
     partition_id: u64,
-    /// The offsets that were not reported yet.
     offsets: Range<u64>,
-    /// The bytes that were not examined yet.
+    /// The byte positions that have not been examined yet.
     positions: Range<u64>,
     index_hints: Vec<IndexEntry>,
-    /// The offset of the batch at `positions.start`; `None` during a search.
+    /// The base offset that the batch at `unexamined_range.start` should have. `None` while
+    /// searching for a header after damage.
     expected_offset: Option<u64>,
     /// The damage that will be reported when the next intact batch, or the end, is reached.
     pending_loss: Option<Lost>,
-    /// The start position and items of a run of batches that was found by searching and is not
-    /// confirmed yet.
+    /// Consecutive batches that were found by searching after damage, and the position of the first
+    /// one. They are not reported yet, because they might be embedded in a message payload.
     unconfirmed_run: Option<(u64, Vec<Found>)>,
-    /// An unconfirmed run that ends at the last offset. It is accepted at the end, unless a
-    /// different batch follows it.
+    /// Consecutive batches that were found by searching after damage and that end at the expected
+    /// end offset. They might be embedded in a payload, so they are discarded if a different batch
+    /// follows. Otherwise `finish` reports them.
     final_run: Vec<Found>,
-    /// The number of bytes that were hashed for batches that failed verification. It limits the
-    /// search.
+    /// The number of bytes that were hashed for batches that failed verification. It is counted to
+    /// bound the work of searching for headers after damage.
     wasted_bytes: u64,
     /// The byte range that has been passed to `feed`.
     fed_positions: Range<u64>,
@@ -128,8 +135,9 @@ impl Walk {
 
     /// Ends the walk, and reports the remaining offsets as lost.
     pub fn finish(mut self, found: &mut impl FnMut(Found)) {
-        // The object may end early. Shrink the range, so that a damaged length field cannot hide
-        // the batches that did arrive.
+        // The input may be shorter than expected. Shrink the byte range to what was received.
+        // Otherwise a damaged length field could leave the walk waiting for more bytes, and the
+        // intact batches that are already buffered would not be reported.
         (self.positions.end, self.bytes_needed) =
             (self.positions.end.min(self.fed_positions.end), 0);
         self.feed(&[], found);
@@ -227,7 +235,8 @@ impl Walk {
         if next == Some(self.offsets.end) {
             match self.unconfirmed_run.take() {
                 Some((_, run)) if run.len() >= self.final_run.len() => self.final_run = run,
-                // Two runs end at the last offset. Keep the longer run, which was found earlier.
+                // An earlier, longer run of batches also ends at the expected end offset. Keep that
+                // run and discard this one.
                 Some(_) => {}
                 None => self.positions.end = self.positions.start,
             }
@@ -279,7 +288,8 @@ impl Walk {
         {
             return Ok((header.batch_length as usize, Some(end)));
         }
-        // An intact batch with an unexpected offset is itself a search candidate, so skip nothing.
+        // The batch may be intact and merely have an unexpected offset. In that case skip no bytes,
+        // so that the search for the next header considers this batch too.
         if let Some(header) = header.filter(|header| header.base_offset != offset)
             && self.verify_batch(window, header.base_offset)?.is_ok()
         {
@@ -288,8 +298,8 @@ impl Walk {
         let limit = self.clamp_to_remaining(BATCH_BYTES_MAX as usize);
         let frames = skip_sound_frames(limit as u64, |at, len| {
             let end = self.clamp_to_remaining((at + len) as usize);
-            // Doubling the requested length keeps the total cost of rechecking the same frames
-            // linear.
+            // If the window is too short, the next call checks all frames again from the start.
+            // Requesting twice the window's length keeps the total cost linear.
             window.get(at as usize..end).ok_or(NeedBytes(end.max(limit.min(2 * window.len()))))
         });
         let Some((at, count)) = frames? else { return Ok((1, None)) };

@@ -48,8 +48,8 @@ fn scan_and_check(file: &[u8], durable_to: u64) -> (usize, Step<'_>) {
     (batches.len(), *last)
 }
 
-/// REC-5, REC-26: the last batch spans several pages, and any subset of them was not written.
-/// Tested with and without preallocated zeros after it.
+/// The last batch spans several pages, and any subset of them was not written. Tested with and
+/// without preallocated zeros after it. See REC-5 and REC-26 in `known-failures.md`.
 #[test]
 fn any_missing_pages_of_the_last_batch_are_a_torn_tail() {
     let mut random = Rng::new(5);
@@ -107,8 +107,8 @@ fn clean_end_position(step: Step<'_>) -> Option<u64> {
     }
 }
 
-/// REC-8, REC-14: the last header has a garbage length, including values with the top bit set.
-/// Tested with the original and with a recomputed batch checksum.
+/// The lengths include values with the top bit set. Each is tested with the original and with a
+/// recomputed batch checksum. See REC-8 and REC-14 in `known-failures.md`.
 #[test]
 fn garbage_lengths_are_a_torn_tail() {
     let (head, starts) = segment(&mut Rng::new(8), 2, 6);
@@ -149,8 +149,8 @@ fn garbage_lengths_are_a_torn_tail() {
     }
 }
 
-/// REC-8: the last header has a garbage message count, which must be checked against the batch
-/// length before it is used.
+/// The message count must be checked against the batch length before it is used. See REC-8 in
+/// `known-failures.md`.
 #[test]
 fn garbage_counts_are_a_torn_tail() {
     let (head, starts) = segment(&mut Rng::new(9), 2, 6);
@@ -166,8 +166,8 @@ fn garbage_counts_are_a_torn_tail() {
     }
 }
 
-/// REC-34: the smallest valid batch is accepted, and a batch without messages is treated as a torn
-/// tail.
+/// The smallest valid batch is accepted, and a batch without messages is treated as a torn tail.
+/// See REC-34 in `known-failures.md`.
 #[test]
 fn a_batch_without_messages_is_invalid_but_an_empty_message_is_valid() {
     let mut builder = corelog_format::BatchBuilder::new();
@@ -196,7 +196,8 @@ fn a_batch_without_messages_is_invalid_but_an_empty_message_is_valid() {
     }
 }
 
-/// REC-35: the file is truncated at every byte, with and without zeros after the truncation point.
+/// The file is truncated at every byte, with and without zeros after the truncation point. See
+/// REC-35 in `known-failures.md`.
 #[test]
 fn a_file_truncated_at_any_byte_keeps_its_complete_batches() {
     let (file, starts) = segment(&mut Rng::new(35), 3, 3);
@@ -302,8 +303,8 @@ fn missing_durable_data_is_reported_as_corrupt() {
     }
 }
 
-/// REC-22: random damage near the end of a file. The scan must not panic or loop, and must return
-/// every batch before the damage.
+/// Damages random bytes near the end of a file. The scan must not panic or loop, and must return
+/// every batch before the damage. See REC-22 in `known-failures.md`.
 #[test]
 fn random_damage_never_loses_earlier_batches() {
     let mut random = Rng::new(22);

@@ -16,10 +16,12 @@ fn invert_avalanche(hash: u64) -> u64 {
     h ^ (h >> 37)
 }
 
-/// Overwrites the 16 bytes at `at` so that `hash(bytes)` is 0. XXH3 xors the two numbers there with
-/// `secret`, and adds their folded product to its accumulator. Writing the secret itself makes that
-/// product 0, which reveals the sum of all other terms. The numbers are then chosen so that their
-/// product cancels that sum.
+/// Overwrites the 16 bytes at `at` so that `hash(bytes)` is 0.
+///
+/// XXH3 reads these bytes as two u64 values, XORs them with `secret`, and adds their product
+/// (folded to 64 bits) to an accumulator. An accumulator of 0 gives a hash of 0. This function
+/// first writes `secret` itself, which makes the product 0, and inverts the resulting hash to get
+/// the sum of all other terms. It then writes two values whose product cancels that sum.
 pub(crate) fn force_zero_hash(
     bytes: &mut [u8],
     at: usize,

@@ -1,5 +1,5 @@
-//! Tests of the batch test vectors. In every valid vector, each `offset_delta` is the frame's
-//! index, so admission must accept it, as must `verify`.
+//! Checks batch decoding against the test vectors. In every valid vector, each `offset_delta`
+//! equals the frame's index, so the vector must pass both `verify` and the stricter `admit`.
 
 use corelog_format::{
     Batch, BatchBuilder, FormatError, FormatErrorKind as Kind, Message, UnverifiedBatch, admit,

@@ -18,8 +18,8 @@ pub(crate) struct Codec {
     pub(crate) decode: Decode<Value>,
     /// Decodes the input, then encodes the decoded value again.
     pub(crate) reencode: Decode<Vec<u8>>,
-    /// Returns the number of bytes that `decode_prefix` consumes. `None` for blocks, which always
-    /// extend to the end of the input.
+    /// Returns the number of bytes that `decode_prefix` consumes. `None` for user headers and
+    /// options, which always extend to the end of the input.
     pub(crate) prefix_len: Option<Decode<usize>>,
 }
 

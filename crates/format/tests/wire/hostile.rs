@@ -95,7 +95,7 @@ fn every_decoder_handles_random_bytes_without_panicking() {
     );
 }
 
-/// A simple, unoptimised implementation of the specification's rules for a block.
+/// A simple, unoptimised implementation of the specification's rules for user headers.
 fn is_valid_block(mut bytes: &[u8], typed: bool) -> bool {
     let mut fields: Vec<(u8, &[u8])> = Vec::new();
     while !bytes.is_empty() {

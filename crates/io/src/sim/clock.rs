@@ -14,9 +14,9 @@ use crate::{Clock, Spawn};
 /// The initial wall time, 2023-11-14, so that timestamps look realistic.
 const EPOCH_US: i64 = 1_700_000_000_000_000;
 
-/// How far ahead of the clock the timestamp upper bound is set and, below, the remaining margin at
-/// which it is renewed. This mimics the engine's durable clock record, which is rewritten about
-/// once a second.
+/// How far ahead of the clock the timestamp upper bound is set. It is raised again when the clock
+/// comes within `TIMESTAMP_BOUND_RENEWAL_MARGIN_US` of it. This mimics the engine, which persists a
+/// new bound about once a second.
 const CEILING_AHEAD_US: u64 = 2_000_000;
 const CEILING_RENEWAL_MARGIN_US: u64 = 1_000_000;
 

@@ -1,11 +1,13 @@
 //! The contents of one simulated file: the visible bytes, the durable bytes and the pending
 //! changes.
 //!
-//! Each block has its durable content and a list of later changes, oldest first. A completed write
-//! adds its data, and a truncation adds "zero from here". Length changes have a separate list. The
-//! file system's journal orders them, so a power cut keeps a prefix of that list. A block's zeroing
-//! survives only if its truncation does. For all other changes a power cut decides sector by
-//! sector.
+//! Each block has its durable content and a list of unsynced changes, oldest first. A change is
+//! either the data of a completed write, or a truncation that zeroes the block from some position
+//! on.
+//!
+//! Changes of the file's length have a separate list. A real file system's journal persists them in
+//! order, so a power cut keeps a prefix of that list. A block is zeroed by a truncation only if
+//! that length change is kept. Unsynced writes are kept or lost sector by sector.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -211,8 +213,7 @@ impl Content {
         self.len_changes.push(LenChange { len, applied_at: now, sync_failed: false });
     }
 
-    /// Handles a successful sync that began at `begun`: changes completed before then become
-    /// durable.
+    /// Handles a successful sync: the changes that completed before it started become durable.
     pub(super) fn commit_before(&mut self, begun: SeqNo) {
         let covered = self.len_changes.iter().rposition(|l| l.applied_at < begun && !l.sync_failed);
         let truncations_up_to = self.commit_len_changes(covered);
@@ -266,8 +267,8 @@ impl Content {
         }
     }
 
-    /// Handles a failed sync that began at `begun`. Despite later syncs, the changes that it should
-    /// have covered may be lost until they are rewritten.
+    /// Handles a failed sync. The changes that completed before it started may be lost in a power
+    /// cut, even after a later successful sync, unless they are written again.
     pub(super) fn mark_sync_failed(&mut self, begun: SeqNo) {
         for versions in self.pending_blocks.values_mut() {
             versions.mark_sync_failed(begun);

@@ -124,7 +124,8 @@ impl SimDisk {
                 from = end;
             }
         })?;
-        // Damage inside a hole allocates a block.
+        // Modifying bytes in a hole of a sparse file allocates a block, so the used space may have
+        // grown.
         self.inner.state.borrow_mut().recompute_used_space();
         Ok(())
     }

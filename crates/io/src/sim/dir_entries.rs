@@ -62,8 +62,7 @@ impl PendingEntryChanges {
         self.list.iter().flat_map(|c| &c.updates).filter_map(|e| e.target)
     }
 
-    /// Handles a successful sync of `dir` that began at `begun`. Returns the updates that become
-    /// durable, in order.
+    /// Handles a successful sync of `dir`. Returns the updates that become durable, in order.
     pub(super) fn take_synced(&mut self, dir: Ino, begun: SeqNo) -> Vec<EntryUpdate> {
         for change in self.list.iter_mut().filter(|c| c.applied_at < begun && !c.sync_failed) {
             for update in change.updates.iter_mut().filter(|e| e.dir == dir) {
@@ -73,7 +72,8 @@ impl PendingEntryChanges {
         self.take_selected(|updates| updates.iter().all(|e| e.synced))
     }
 
-    /// Handles a failed sync of `dir` that began at `begun`.
+    /// Handles a failed sync of `dir`: marks the earlier changes of `dir`, so that no later sync
+    /// makes them durable.
     pub(super) fn mark_sync_failed(&mut self, dir: Ino, begun: SeqNo) {
         for change in self.list.iter_mut().filter(|c| c.applied_at < begun) {
             change.sync_failed |= change.updates.iter().any(|e| e.dir == dir);

@@ -79,8 +79,8 @@ impl Disk for SimDisk {
     async fn open(&self, path: &Path, how: Open) -> Result<SimFile, IoError> {
         let disk = self.clone();
         let owned: Rc<Path> = Rc::from(path);
-        // A token that is dropped with this future. If the open is cancelled, it then creates no
-        // handle, because nothing could close that handle.
+        // `awaited` is dropped with this future, which lets the operation detect that it was
+        // cancelled. A cancelled open must not create a handle, because nothing could close it.
         let awaited = Rc::new(());
         let waiter = Rc::downgrade(&awaited);
         let effect = move |state: &mut DiskState, completion| {

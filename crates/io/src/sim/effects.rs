@@ -31,7 +31,8 @@ impl DiskState {
                 self.apply_partial_write(ino, at, &write.bytes, now);
                 return Err(stale_handle_error());
             }
-            // The power cut that follows picks old or new data for each sector.
+            // Apply the whole write as unsynced data. The power cut is simulated afterwards, and
+            // picks old or new data for each sector.
             OpOutcome::Crashed { is_power_cut: true, .. } => {
                 self.apply_blocks_that_fit(ino, at, &write.bytes, now);
                 return Err(stale_handle_error());

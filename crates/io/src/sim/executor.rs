@@ -84,7 +84,6 @@ impl Executor {
         self.state.borrow().now_us
     }
 
-    /// The number of task polls so far.
     pub(super) fn steps(&self) -> u64 {
         self.steps.get()
     }
@@ -218,7 +217,8 @@ impl Executor {
                 let at = state.rng.index(state.ready.len());
                 let id = state.ready.swap_remove(at);
                 let Some(task_waker) = state.wakers.get(&id) else { continue };
-                // Cleared before the poll, so that a wake during the poll is not lost.
+                // Clear the waker's `is_queued` flag before the poll, so that a wake during the
+                // poll queues the task again.
                 task_waker.rearm();
                 return Some(id);
             }

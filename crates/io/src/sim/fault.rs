@@ -92,7 +92,7 @@ impl Fault {
         Fault::new(FaultEffect::Delay(by))
     }
 
-    /// The operation does not return until the fault is lifted.
+    /// The operation does not complete until the fault is deactivated with `SimDisk::lift`.
     pub fn stall() -> Self {
         Fault::new(FaultEffect::Stall)
     }
@@ -162,7 +162,7 @@ impl Fault {
         self
     }
 
-    /// Affects every matching operation until the fault is lifted.
+    /// Affects every matching operation until the fault is deactivated.
     #[must_use]
     pub fn for_ever(self) -> Self {
         self.times(u64::MAX)

@@ -248,8 +248,8 @@ impl Drop for SimFile {
         if self.closed.get() {
             return;
         }
-        // A destructor must not panic. If the state is borrowed, a panic is already unwinding out
-        // of the disk.
+        // A destructor must not panic, so use `try_borrow_mut`. If the state is already borrowed,
+        // this drop is part of unwinding from a panic inside the simulated disk.
         if let Ok(mut state) = self.disk.inner.state.try_borrow_mut() {
             if let Some(handle) = state.handles.get_mut(&self.handle) {
                 handle.closed = true;

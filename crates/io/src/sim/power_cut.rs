@@ -8,13 +8,15 @@ use crate::BLOCK;
 /// The smallest unit at which a power cut tears writes.
 pub(super) const SECTOR: usize = 512;
 
-/// How a power cut treats one file or the directory tree. Independent random choices would almost
-/// never lose or keep all of a long list of changes, and those two extremes are where protocols
-/// break.
+/// Decides which unsynced changes of one file, or of the directory tree, survive a power cut.
+///
+/// Losing all changes and keeping all changes are explicit options. These two extremes tend to
+/// expose durability bugs, and an independent random choice per change would almost never produce
+/// them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct SurvivalPolicy {
     keep: KeptChanges,
-    /// Writes tear at this many bytes: 512 or 4,096.
+    /// The unit in which a write is kept or lost: 512 or 4,096 bytes.
     tear_size: usize,
 }
 
@@ -54,9 +56,9 @@ impl SurvivalPolicy {
         }
     }
 
-    /// Picks which version of a sector survives: 0 is the durable one, `count` the newest. Those
-    /// two are favoured, because an intermediate version needs a device that persisted one write
-    /// and lost a later one.
+    /// Picks which version of a sector survives: 0 is the durable one, `count` the newest. These
+    /// two are picked most often. An intermediate version is less likely, because it requires the
+    /// device to persist one unsynced write to the sector and lose a later one.
     pub(super) fn surviving_version(self, rng: &mut Rng, count: usize) -> usize {
         match self.keep {
             KeptChanges::Nothing => 0,

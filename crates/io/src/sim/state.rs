@@ -22,7 +22,7 @@ pub(super) enum OpOutcome {
     MisdirectWrite(i64),
     FlipRead,
     /// A power cut or process kill interrupted the operation, so the caller never gets its result.
-    /// `applied` is whether an atomic operation took effect.
+    /// `took_effect` applies only to atomic operations, such as a rename.
     Crashed {
         is_power_cut: bool,
         applied: bool,
@@ -94,7 +94,8 @@ pub(super) struct DiskState {
     pub(super) in_flight_ops: BTreeMap<u64, InFlightOp>,
     /// Unlinked inodes that are still open, or that a power cut could restore.
     orphans: BTreeSet<Ino>,
-    /// Files that count as having a second name.
+    /// The files for which `File::is_linked` returns true. The simulation creates no second
+    /// directory entry for them.
     pub(super) hard_links: BTreeSet<Ino>,
     pub(super) faults: Faults,
     pub(super) trace: Trace,

@@ -1,5 +1,5 @@
-//! A simulated object store. Requests have a seeded latency, continue after their sender crashes,
-//! and fail as a test's rule directs.
+//! A simulated object store. Requests have a seeded latency and continue after their sender
+//! crashes. A test can supply a function that injects faults into them.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;

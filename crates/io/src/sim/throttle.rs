@@ -11,14 +11,13 @@ pub(super) struct Throttles(pub(super) Vec<Throttle>);
 #[derive(Default)]
 pub(super) struct Throttle {
     mount: PathBuf,
-    /// Operations and bytes per second.
+    /// The throughput limits, or `None` if there are none.
     pub(super) rates: Option<(u64, u64)>,
     /// Bytes per second at which a sync drains the write cache.
     pub(super) flush_rate: Option<u64>,
     pub(super) flushes_block_requests: bool,
     cached_bytes: u64,
-    /// The virtual time at which all submitted requests will have been served and, below, the time
-    /// at which all submitted flushes will have finished.
+    /// The virtual time at which all submitted requests will have been served.
     idle_at_us: u64,
     flushed_at_us: u64,
 }

@@ -195,14 +195,14 @@ impl Tree {
         self.pending.push(updates, applied_at);
     }
 
-    /// Handles a successful sync of `dir` that began at `begun`.
+    /// Handles a successful sync of `dir`, which covers the changes that were applied before it
+    /// started.
     pub(super) fn commit_before(&mut self, dir: Ino, begun: SeqNo) {
         let done = self.pending.take_synced(dir, begun);
         self.make_durable(&done);
     }
 
-    /// Handles a failed sync of `dir` that began at `begun`. No later sync makes the affected
-    /// changes durable.
+    /// Handles a failed sync of `dir`. No later sync makes the affected changes durable.
     pub(super) fn mark_sync_failed(&mut self, dir: Ino, begun: SeqNo) {
         self.pending.mark_sync_failed(dir, begun);
     }

@@ -25,8 +25,8 @@ pub(super) fn zeroed_from(block: &Block, from: usize) -> Block {
 #[derive(Clone)]
 enum BlockChange {
     Data(Block),
-    /// A truncation, with its sequence number, zeroed the bytes from this position to the end of
-    /// the block.
+    /// A truncation. The fields are the position from which it zeroed the rest of the block, and
+    /// its sequence number.
     ZeroFrom(usize, SeqNo),
 }
 
@@ -64,8 +64,8 @@ impl PendingVersions {
         self.list.push(BlockVersion { change, applied_at, sync_failed: false });
     }
 
-    /// Makes durable the writes that completed before `begun`, and the truncations up to the
-    /// sequence number `truncations_up_to`.
+    /// Makes durable the writes that completed before `sync_started_at`, and the truncations up to
+    /// the sequence number `truncations_up_to`.
     pub(super) fn commit_before(
         &mut self,
         base: Option<Block>,
@@ -124,7 +124,8 @@ impl PendingVersions {
         base
     }
 
-    /// Marks the changes that completed before `begun`, so that no later sync makes them durable.
+    /// Marks the changes that completed before the failed sync started, so that no later sync makes
+    /// them durable.
     pub(super) fn mark_sync_failed(&mut self, begun: SeqNo) {
         for version in self.list.iter_mut().filter(|v| v.applied_at < begun) {
             version.sync_failed = true;
@@ -132,8 +133,8 @@ impl PendingVersions {
     }
 
     /// Returns the block as a power cut leaves it, given that truncations up to `truncations_up_to`
-    /// survive. Each tear unit takes a random version, and is then zeroed by the surviving
-    /// truncations after that version.
+    /// survive. Each atomically written unit (a sector or the whole block) gets the data of a
+    /// random version. Surviving truncations that came after that version are then applied to it.
     pub(super) fn after_power_cut(
         &self,
         base: &Block,
