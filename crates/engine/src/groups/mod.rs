@@ -8,7 +8,7 @@
 //! | --- | --- |
 //! | `group` | one group as a state machine without I/O or clock: members, assignment, fencing, generation |
 //! | `progress` | one partition's polls in flight and uncommitted messages |
-//! | `slot` | one partition's state under its own lock, so that polls do not contend for the group's lock |
+//! | `fast_path` | one partition's state under its own lock, so that polls do not contend for the group's lock |
 //! | `membership` | the lock around each group, and the limits on all groups |
 
 mod error;

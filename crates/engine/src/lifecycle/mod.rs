@@ -3,14 +3,14 @@
 //! | file | contents |
 //! | --- | --- |
 //! | `reconcile` | applies the catalog to the partitions at startup and after each change |
-//! | `opening`, `progress` | opens partitions concurrently and reports progress |
-//! | `deferred` | opens partitions on first use or in the background |
+//! | `partition_opener`, `progress` | opens partitions concurrently and reports progress |
+//! | `deferred_open` | opens partitions on first use or in the background |
 //! | `journals` | replays, removes and creates the journal files |
-//! | `decision` | stores an operator's decision until it is applied |
+//! | `operator_decision` | stores an operator's decision until it is applied |
 //! | `trash` | removes the directories of deleted partitions |
 //! | `rebuild` | rebuilds the catalog from the partition directories |
 //! | `replica` | restores a replica's catalog and directories |
-//! | `backup`, `copy` | copies a running engine's data directory; copies one partition |
+//! | `backup`, `backup_copier` | copies a running engine's data directory; copies one partition |
 //! | `tier` | keeps the bucket's catalog up to date; restores a directory from the bucket |
 //! | `error` | the errors of opening an engine |
 

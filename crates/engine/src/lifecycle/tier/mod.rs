@@ -4,11 +4,11 @@
 //! | --- | --- |
 //! | `settings`, `worker`, `owner_file` | the tiering settings, the thread that publishes the catalog, and the ownership record |
 //! | `restore`, `take_over` | make a new or an existing directory the owner of a bucket |
-//! | `restrictions` | decides what a directory may delete before it has read its bucket |
+//! | `deletion_restrictions` | decides what a directory may delete before it has read its bucket |
 //! | `bucket_check` | checks that the configured store is this directory's bucket |
-//! | `new_dir` | recognises a directory that was started but can still be restored into |
+//! | `new_data_dir` | recognises a directory that was started but can still be restored into |
 //! | `download` | reads whole objects, and finds the messages that they lack |
-//! | `read_only`, `lost_catalog` | read a bucket, with or without its catalog |
+//! | `bucket_reader`, `lost_catalog` | read a bucket, with or without its catalog |
 //! | `local_log`, `batch_search`, `log_comparison` | check whether a local log and the bucket's log have diverged |
 
 mod batches;

@@ -3,7 +3,7 @@
 //!
 //! | step | file | a crash after it leaves |
 //! | --- | --- | --- |
-//! | both sides are read and compared | `survey`, `plan` | no change |
+//! | both sides are read and compared | `initial_state`, `plan` | no change |
 //! | a marker records which side is newer | | a directory that opens only after another attempt |
 //! | the bucket gets the merged catalog and a new owner | | a fenced former owner |
 //! | each manifest is claimed, and its directory adjusted | `claim`, `files` | partitions that compare as equal |
