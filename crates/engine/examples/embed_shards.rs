@@ -64,7 +64,8 @@ async fn produce_and_consume(shard: ShardContext, id: PartitionId) -> Result<u64
     let mut in_flight = Vec::new();
     for number in 0..BATCHES {
         let batch = BatchBuilder::build([Message::new(format!("order {number}").as_bytes())])?;
-        // This waits only for capacity, so the batches share writes.
+        // `send` waits for queue capacity but not for the acknowledgement, so several batches can
+        // share one disk write.
         in_flight.push(shard.send(id, batch, Ack::Written).await?);
     }
     for acknowledgement in in_flight {

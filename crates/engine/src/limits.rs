@@ -90,8 +90,8 @@ pub struct Limits {
     /// Partitions summed over all groups that have members, **per engine**. Further joins fail with
     /// `TooMany`. Each uses about 90 bytes, and 300 more once it is polled. Default 4,194,304.
     pub group_partitions: usize,
-    /// How long the reassignment of a partition waits for its owner to store the offset of the
-    /// messages that it has polled. Default 30 s.
+    /// When a consumer group reassigns a partition, how long it waits for the previously assigned
+    /// member to store the offset of the messages that this member has polled. Default 30 s.
     pub group_patience: Duration,
     /// How long closing waits for polled records to be dropped. After that they stay readable, but
     /// their memory is leaked. Default 2 s.

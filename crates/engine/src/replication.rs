@@ -1,5 +1,5 @@
-//! Primitives for replicating logs. The unit is the stamped batch, so replicas are identical byte
-//! for byte.
+//! Primitives for replicating logs. The unit is the stamped batch, whose partition, offset and
+//! timestamp are already assigned, so replicas are identical byte for byte.
 //!
 //! ```
 //! # use corelog::{Ack, Client, PartitionId, Poll};

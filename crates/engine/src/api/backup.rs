@@ -41,8 +41,9 @@ impl Client {
 
     /// Like [`Client::backup`], but downloads and verifies the evicted segments, so that the backup
     /// needs no bucket. `tier` is only read, and the engine need not have been opened with it. If
-    /// `tier` is `None`, the backup fails if anything was evicted. If an object is damaged, its
-    /// intact batches are kept, provided that the loss of the others was accepted.
+    /// `tier` is `None`, the backup fails if anything was evicted. If a segment in the bucket is
+    /// damaged, its intact batches are kept, provided that an operator has accepted the loss of the
+    /// damaged ones.
     pub fn backup_self_contained(&self, path: impl AsRef<Path>, tier: Option<&Tier>) -> Backup {
         self.backup_expecting(path.as_ref(), true, tier, Expected::default())
     }

@@ -195,7 +195,8 @@ impl EngineBuilder {
     /// and an idle engine never polls. On the ring runtime, a shard also polls for a lone I/O
     /// operation, by the same rules.
     ///
-    /// It has no effect where [`spin`](Self::spin) has none.
+    /// It is disabled in the same cases as [`spin`](Self::spin), such as with [`Pinning::Never`] or
+    /// on a single CPU.
     pub fn anticipate(mut self, anticipate: bool) -> Self {
         self.polling.hybrid = anticipate;
         self
@@ -302,7 +303,8 @@ impl EngineBuilder {
         self.one_off()
     }
 
-    /// Declares that the engine runs for one command, so it applies no retention and deletes no objects.
+    /// Declares that the engine is opened only to run one maintenance command, such as a backup. It
+    /// then applies no retention and deletes nothing from the object store.
     #[doc(hidden)]
     pub fn one_off(mut self) -> Self {
         self.is_single_command = true;
@@ -355,8 +357,9 @@ impl EngineBuilder {
             return Err(OpenError::OnShard);
         }
         let began = Instant::now();
-        // From here on, `replica` means a replica that may truncate any batch, which excludes a
-        // state machine.
+        // `state_machine` overrides `replica`. From here on, `replica` is true only for a plain
+        // replica, which may truncate any batch. A state machine never truncates a batch that it
+        // has made visible.
         self.replica &= !self.open_rules.state_machine;
         self.limits.validate()?;
         let resources = self.resources.unwrap_or_else(Resources::detect);
@@ -413,8 +416,9 @@ impl EngineBuilder {
             self.open_rules.accept_journal_loss,
             &catalog.model(),
         )?;
-        // A replica cannot truncate until the old journals are replayed, which requires opening the
-        // partitions.
+        // A replica cannot truncate its logs until the journals of the previous run are replayed.
+        // Replaying requires open partitions, so disable lazy opening while a replay is
+        // outstanding.
         self.open_rules.open_lazily &= !self.replica || journals.is_done();
         let runtime = guard.disarm();
 

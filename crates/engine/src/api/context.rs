@@ -64,7 +64,8 @@ impl ShardContext {
         ShardContext { inner, user_tasks }
     }
 
-    /// As [`Client::pinned`](crate::Client::pinned); cheap enough to call per request.
+    /// Returns a clone that cannot reach a new partition through the reused id of a deleted one,
+    /// like [`Client::pinned`](crate::Client::pinned). It is cheap enough to call per request.
     #[must_use]
     pub fn pinned(&self) -> ShardContext {
         ShardContext::new(self.inner.pinned(), self.user_tasks.clone())

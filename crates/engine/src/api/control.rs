@@ -80,7 +80,8 @@ impl EngineControl {
         self.commit(plan, |response, _, _| response)
     }
 
-    /// Like [`EngineControl::change`], for rows that another node has planned.
+    /// Like [`EngineControl::submit_catalog_change`], for a change that another node has planned
+    /// and encoded as catalog rows.
     pub(crate) fn replicate(
         &self,
         plan: impl FnOnce(&CatalogModel) -> Result<ChangePlan, ChangeError> + Send + 'static,
@@ -131,8 +132,8 @@ impl EngineControl {
         let (done, response) = oneshot::channel();
         let (reconciler, backing_up) = (Arc::clone(&self.reconciler), Arc::clone(&self.backing_up));
         let job = move |writer: &CatalogWriter| {
-            // If the partition were opened during a backup, it would not know that it must keep its
-            // files for that backup.
+            // Refuse during a backup. Only the partitions that were open when the backup began know
+            // that they must keep their files until these are copied.
             let _ = done.send(match backing_up.load(Ordering::Acquire) {
                 true => Err(Unavailable::Busy.into()),
                 false => open_failed_partition(writer, &reconciler, id),
@@ -170,8 +171,7 @@ impl EngineControl {
         shards.map(|shard| self.shards.figures(shard, scope)).collect()
     }
 
-    /// Requests the statistics of every shard, including those of each partition if `partitions` is
-    /// true.
+    /// Requests the statistics of every shard.
     pub(crate) fn request_stats(&self, partitions: bool) -> Vec<PendingShardStats> {
         let request = |(shard, job_queue): (usize, &JobQueue<_>)| {
             let (done, runtime_stats) = oneshot::channel();

@@ -215,7 +215,7 @@ fn close(running: RunningEngine) -> Result<(), CloseError> {
     control.reconciler.stop_background_work();
     control.reconciler.close();
     let reports = close_shards(&control.shards);
-    // A shard whose thread died has not closed its job queue.
+    // Each shard normally closes its own job queue, but not if its thread died.
     control.job_queues.iter().for_each(JobQueue::close);
     let exits = runtime.join();
 

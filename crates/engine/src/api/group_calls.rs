@@ -126,8 +126,8 @@ impl PollGuard {
         self.is_reported = true;
         let MemberCall { slot, client, ownership_epoch } = &self.member_call;
         match slot.end_poll(*client, *ownership_epoch, last, self.auto_commit) {
-            // The partition was reassigned, but the offset is already committed, so no other member
-            // would receive these messages.
+            // The partition was reassigned during the poll. Return the messages anyway: their
+            // offset is already committed, so the new owner would never receive them.
             Err(_) if self.auto_commit && last.is_some() => Ok(records),
             ended => ended.map(|()| records).map_err(GroupPollError::Group),
         }

@@ -1,4 +1,5 @@
-//! The consumer group API: joining, leaving, and polls and stores that the group fences.
+//! The consumer group API: joining, leaving, and polls and offset stores that are allowed only for
+//! the member to which the partition is assigned.
 
 use std::sync::Arc;
 
@@ -194,8 +195,8 @@ impl Groups {
         group: GroupId,
         operation: impl FnOnce(&Roster) -> Result<T, GroupError>,
     ) -> Result<T, GroupError> {
-        // The lock is held during the call, so that no client can join a group that is being
-        // deleted.
+        // `model` holds the catalog's lock while `operation` runs, so that no client can join a
+        // group that is being deleted.
         let model = self.control.catalog.model();
         operation(model.roster(group).ok_or(GroupError::Unknown(group))?)
     }

@@ -109,8 +109,9 @@ impl Log {
     /// Removes the batches from offset `end` on, durably. `end` must be a batch boundary, and not
     /// below the visible end. Stored consumer offsets beyond the new end are lowered.
     ///
-    /// `end` may be in or after damage: the sound batches below it stay, and the other offsets are
-    /// [a hole](Log::expect_offsets).
+    /// `end` may be inside or after a damaged range. The intact batches below `end` are then kept,
+    /// and the remaining offsets below it become [a hole](Log::expect_offsets) that is filled by
+    /// repair.
     ///
     /// A crash before this completes may leave some of those batches, without gaps unless the log was
     /// damaged; repeat the call.

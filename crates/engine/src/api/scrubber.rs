@@ -132,8 +132,8 @@ impl EngineControl {
     }
 
     /// Whether the partition was deleted or purged. The catalog records a deletion before the
-    /// partition closes, so a check that calls this after its last read can discard errors that the
-    /// deletion caused.
+    /// partition closes. So if a read failed because of a deletion, this returns true afterwards,
+    /// and the caller can ignore that error.
     pub(crate) fn is_deleted(&self, id: PartitionId, incarnation: u64) -> bool {
         self.catalog.model().incarnation(id) != Some(incarnation)
     }

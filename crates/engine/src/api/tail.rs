@@ -135,9 +135,9 @@ impl Tail {
     fn send_request(&mut self) {
         let (shard, id) = (&self.client.shard_client, self.partition);
         self.state = match self.query.from {
-            // A poll could resolve `Last` only after later appends, and so miss them, whereas the
-            // bounds are read in call order. Setting a visible end of 0 changes nothing and returns
-            // the bounds.
+            // Convert `Last` to an offset by reading the log's bounds, a request that is handled in
+            // call order. A poll might locate the end of the log only after later appends, and so
+            // skip them. `set_visible` with 0 changes nothing and returns the bounds.
             Start::Last(before_end) => {
                 TailState::ReadingBounds { call: shard.set_visible(id, 0), before_end }
             }

@@ -47,8 +47,8 @@ impl CatalogModel {
     }
 
     /// Plans the rows that make the catalog list every directory in `found`, which is sorted by id.
-    /// Returns the topics that change. If `is_sparse` is true, any number of partitions may lack a
-    /// directory.
+    /// Returns the topics that change. Unless `allow_many_missing_dirs` is true, it fails if a
+    /// topic would gain more than `PARTITIONS_PER_REQUEST_MAX` partitions that have no directory.
     pub(crate) fn adopt(
         &self,
         found: &Directories,
@@ -100,9 +100,11 @@ impl CatalogModel {
         Ok((topics, plan))
     }
 
-    /// Renames a listed stream to a placeholder unless `dirs`, its unlisted directories, provably
-    /// belong to it. If a listed partition still exists, the stream's id has not been reused since
-    /// that partition was created, so every later incarnation belongs to the same stream.
+    /// Gives a stream in the catalog a placeholder name, unless the unlisted directories `dirs`
+    /// under its id provably belong to it. They could belong to another stream that reused the id.
+    ///
+    /// The proof is a directory of a listed partition that is older than all of `dirs`. Because it
+    /// still exists, the stream has not been deleted since, so its id has not been reused.
     fn rename_stream_if_id_may_be_reused(
         &self,
         dirs: &Directories,
@@ -144,9 +146,9 @@ impl CatalogModel {
         let PartitionId { stream, topic: id, partition } = last;
         let topics = self.streams.get(stream).map(|stream| &stream.topics);
         let listed = topics.and_then(|topics| topics.get(id)).map(|topic| &topic.record);
-        // If partition 0 was replaced, the id may now belong to another topic. That topic must not
-        // inherit the listed topic's name, retention or groups, or its partitions that have no
-        // directory.
+        // If the directory of partition 0 is not the one that the catalog lists, the topic may have
+        // been deleted and its id reused. A new topic must not inherit the listed topic's name,
+        // retention or groups, or its partitions that have no directory.
         let is_replaced = dirs[0].0.partition == 0;
         let mut before = listed.map_or(0, TopicRecord::partitions);
         if let Some(topic) = topics.and_then(|topics| topics.get(id)).filter(|_| is_replaced) {

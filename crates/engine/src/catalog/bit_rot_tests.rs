@@ -47,8 +47,8 @@ fn a_bit_flip_after_a_kill_never_silently_undoes_a_change() {
         Ok::<_, CatalogError>(catalog.model().entries().len())
     };
     assert_eq!(entries(&killed).unwrap(), 6);
-    // Skip the first page. It selects the current commit slot and the layout, and the database's
-    // checksums do not cover all its bits.
+    // Skip the first page. It is the database's header, which selects the current commit and the
+    // file layout, and checksums do not cover all its bits.
     let mut tried: Vec<usize> = Vec::new();
     for page in 1..intact.len() / PAGE_BYTES {
         let non_zero: Vec<usize> =

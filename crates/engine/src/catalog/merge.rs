@@ -177,8 +177,9 @@ impl Merger<'_> {
                     is_purge,
                 };
                 if conflict.remote.iter().any(|incarnation| shared.contains(incarnation)) {
-                    // Both records describe the same item. The later record was created by a
-                    // rebuild, which does not know the name or options, so the earlier record wins.
+                    // The records share an incarnation, so they describe the same item despite
+                    // their different creation times. The later one comes from rebuilding a catalog
+                    // from directories, which loses names and options, so the earlier record wins.
                     let is_original = ours.created_us() < theirs.created_us();
                     side = if is_original { MergeSide::Local } else { MergeSide::Bucket };
                 } else if (self.resolve_conflict)(&conflict) == MergeSide::Local {

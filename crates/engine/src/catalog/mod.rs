@@ -166,8 +166,9 @@ impl CatalogWriter {
         let model = CatalogModel::load(store.rows()?, memberships);
         let mut model =
             model.map_err(|why| CatalogError::Damaged { path: path.to_owned(), why })?;
-        // If this is an old copy of the catalog, it must not reissue incarnations that the lost,
-        // newer catalog has issued.
+        // This file may be an old copy, restored after a newer catalog was lost. Incarnations start
+        // from the current time in microseconds, so skipping ahead to it avoids reissuing those
+        // that the lost catalog issued.
         model.next_incarnation = model.next_incarnation.max(now_us());
         Ok(CatalogWriter {
             store,
@@ -290,8 +291,9 @@ impl CatalogHandle {
         self.jobs.submit(job)
     }
 
-    /// Returns a number that identifies this catalog in the per-thread cache of partition slots. It
-    /// can be reused only after this catalog and its groups have been dropped.
+    /// Returns a number that distinguishes this catalog from others in the process, for the key of
+    /// the thread-local `PartitionSlot` cache. The number can be reused only after this catalog and
+    /// its groups have been dropped.
     pub(crate) fn identity(&self) -> usize {
         Arc::as_ptr(&self.model).addr()
     }

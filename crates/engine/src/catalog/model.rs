@@ -23,23 +23,27 @@ pub(crate) struct CatalogModel {
     /// The first incarnation that this catalog issued.
     pub(super) first_incarnation: u64,
     pub(super) next_incarnation: u64,
-    /// One above the highest incarnation that this catalog has stored as issued.
+    /// One above the highest incarnation that the catalog file records as issued.
+    /// `next_incarnation` may be higher, because startup advances it in memory.
     pub(super) issued_below: u64,
-    /// See [`Row::DirectoriesCreatedBelow`].
+    /// Every partition with a lower incarnation has had its directory created, except those in
+    /// `incarnations_awaiting_directory`.
     pub(super) directories_created_below: u64,
-    /// See [`Row::DirectoryPending`].
+    /// The incarnations whose directory is created on first use, and is not yet known to exist.
     pub(super) pending_directories: BTreeSet<u64>,
-    /// See [`Row::JournalCount`].
+    /// The number of journal files that may hold batches.
     journal_count: u32,
-    /// See [`Row::AppliedIndex`]. `None` unless the catalog is replicated.
+    /// The index of the last applied change in the replicated log. `None` unless the catalog is
+    /// replicated.
     pub(crate) applied_index: Option<u64>,
     /// The directories that are marked for deletion. No other directory may be deleted.
     directory_tombstones: BTreeSet<EndedIncarnation>,
-    /// See [`Row::BucketTombstone`].
+    /// The deleted incarnations that may still have objects in the bucket.
     bucket_tombstones: BTreeSet<u64>,
-    /// See [`Row::GracePeriodStart`].
+    /// For each deleted incarnation: when the grace period before the deletion of its objects from
+    /// the bucket began.
     pub(super) grace_period_starts: BTreeMap<u64, u64>,
-    /// See [`Row::Claim`].
+    /// The ownership claim that was last published to the bucket.
     pub(super) claim: Option<OwnerClaim>,
     /// Whether the data directory has or had a bucket. Not persisted.
     pub(super) is_tiered: bool,
@@ -62,8 +66,8 @@ pub(super) struct Topic {
     pub(super) groups: NamedMap<Group>,
     /// The number of batches that were distributed round-robin over the topic's partitions.
     pub(super) round_robin: Arc<AtomicU32>,
-    /// The topic's options without retention. They override the stored options while those may be
-    /// outdated. Not persisted.
+    /// The topic's options with retention disabled. They override the stored options if the bucket
+    /// has a newer catalog, so that outdated retention settings delete nothing. Not persisted.
     pub(super) options_without_retention: Option<Arc<TopicOptions>>,
 }
 
@@ -287,7 +291,7 @@ impl CatalogModel {
         entries
     }
 
-    /// The deletions that may be incomplete.
+    /// The partition directories that are marked for deletion and may still exist.
     pub(crate) fn directory_tombstones(&self) -> impl Iterator<Item = EndedIncarnation> {
         self.directory_tombstones.iter().copied()
     }

@@ -30,7 +30,8 @@ pub(crate) struct ChangePlan {
     pub(crate) ended: Vec<EndedIncarnation>,
     /// The new incarnations to open.
     pub(crate) created: Vec<PartitionEntry>,
-    /// The updated topic state to send to partitions that stay open.
+    /// The topic's new retention policy and consumer groups, to send to each partition that stays
+    /// open.
     pub(crate) topic_updates: Vec<(PartitionId, Follow)>,
 }
 

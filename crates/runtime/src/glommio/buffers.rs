@@ -25,8 +25,8 @@ pub(super) struct PoolGuard {
 /// Finds the address of the executor's pool of `len` bytes, so that each of its blocks is zeroed
 /// only once, and requests huge pages if `huge` is set. The pool must not have been used yet.
 pub(super) fn locate_pool(len: usize, huge: bool, prefault: bool) -> (PoolGuard, PoolPages) {
-    // Allocate a half, a quarter and so on of the pool. The remainder is larger than the buddy
-    // allocator's own tables.
+    // Allocate a half, a quarter and so on of the pool, down to 1/128. glommio's buddy allocator
+    // keeps its own tables in the pool, and the remaining 1/128 leaves enough space for them.
     let sizes = (1..8).map(|shift| len >> shift).filter(|size| *size >= BLOCK);
     let mut parts: Vec<_> = sizes.clone().map(glommio::allocate_dma_buffer).collect();
     let is_adjacent =

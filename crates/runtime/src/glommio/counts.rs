@@ -28,7 +28,7 @@ pub(crate) fn counts() -> ExecutorCounts {
     let since = glommio::executor().executor_stats();
     let before = COUNTS.get();
     let now = ExecutorCounts {
-        // Each iteration is followed by one run of the task queue.
+        // glommio runs its task scheduler once per event-loop iteration.
         iterations: before.iterations + since.scheduler_runs(),
         task_polls: before.task_polls + since.tasks_executed(),
     };

@@ -39,8 +39,8 @@ pub(crate) struct GlommioExecutor {
 }
 
 impl Executor for GlommioExecutor {
-    /// Builds the executor, locates its pool before any I/O, and opens the template file, which
-    /// primes glommio's probe of the device.
+    /// Builds the executor, prepares its buffer pool before any I/O, and opens the template file
+    /// from which all file handles are duplicated. That open makes glommio probe the device.
     fn create(setup: &mut ShardSetup) -> Result<GlommioExecutor, StartError> {
         let executor =
             placement(setup).and_then(|placement| build_executor(setup, placement)).or_else(|_| {

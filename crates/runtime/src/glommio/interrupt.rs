@@ -1,11 +1,13 @@
 //! Wakes an executor that has not run any task yet, without a signal.
 //!
 //! glommio can park before its first task (see `timers`). No waker or timer exists at that point,
-//! and its descriptors are private. But `/proc` shows on which ring the thread waits. That ring
-//! polls a second ring, and cancelling the poll ends the wait. This is harmless, because glommio
-//! submits a new poll before each sleep. Sending a ring message instead would corrupt glommio's
-//! count of requests. Kernels before Linux 6.0 cannot cancel this way, so there the thread is
-//! replaced.
+//! and glommio's descriptors are private. But `/proc` shows on which io_uring instance the thread
+//! is blocked. That ring has a poll request pending on another of glommio's rings, and cancelling
+//! this request ends the wait. This is harmless, because glommio submits a new poll before each
+//! sleep. Sending a ring message instead would corrupt glommio's count of requests.
+//!
+//! Kernels before Linux 6.0 cannot cancel this way. On those, a shard thread that hangs at startup
+//! is replaced with a new thread.
 #![allow(unsafe_code, reason = "glommio's rings can only be named by number")]
 
 use std::fs::{self, File};

@@ -127,7 +127,7 @@ impl Timers {
         }
         self.is_stopping.set(true);
         let (soon, until) = (Duration::from_micros(20), Instant::now() + STOP_TIMEOUT);
-        // Each read needs a tick of its own.
+        // A tick completes only one pending read, so make both timerfds tick rapidly.
         let ticking = set_timerfd(&self.heartbeat_fd, soon, soon)
             .and_then(|()| set_timerfd(&self.alarm, soon, soon));
         while ticking.is_ok() && self.reader_count.get() > 0 && Instant::now() < until {
@@ -140,8 +140,8 @@ impl Timers {
     /// tasks since the last tick, and is otherwise doubled up to `IDLE_PERIOD`.
     fn on_heartbeat(&self, task_polls: u64) {
         self.heartbeat.beat();
-        // The count does not include the current poll yet, so on an idle shard it grows by one
-        // between two ticks.
+        // The task that handled the previous tick accounts for one poll, so only an increase of
+        // more than one shows that other tasks have run.
         let worked = task_polls.saturating_sub(self.last_task_polls.replace(task_polls)) > 1;
         let period = if worked { BUSY_PERIOD } else { (self.period.get() * 2).min(IDLE_PERIOD) };
         if self.period.replace(period) != period {

@@ -119,7 +119,7 @@ impl Drop for Watchdog {
     fn drop(&mut self) {
         self.shared.lock().is_stopped = true;
         self.shared.stop_signal.notify_all();
-        // The thread does not panic. Even if it did, it is no longer needed.
+        // Ignore the join result: a panic of the watchdog thread would not matter at shutdown.
         self.thread.take().into_iter().for_each(|thread| drop(thread.join()));
     }
 }

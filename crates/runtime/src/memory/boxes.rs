@@ -39,7 +39,7 @@ pub(crate) struct SpareBoxes<M> {
 
 /// A buffer and its budget accounting.
 struct BufferBox<M> {
-    /// In its own `Rc`, because that is the only form that the runtimes can write from.
+    /// The buffer has its own `Rc`, because the runtimes' write calls take an `Rc` of a buffer.
     data: Rc<M>,
     /// `None` while the box is a spare.
     checkout: Option<Checkout<M>>,

@@ -36,10 +36,10 @@ pub(crate) unsafe trait Lendable: AsRef<[u8]> + Clone + 'static {
 // reference-counted read result), so it does not move. It is either frozen or the result of a
 // completed read, so it is never written to again.
 unsafe impl Lendable for super::buffer::RealBytes {
-    /// Returns at least half of the buffer's charge, which can far exceed its length: 1 MiB + 4 KiB
-    /// is charged as 2 MiB, and a read that hit the end of a file is charged for its requested
-    /// length. Leases therefore withhold at most twice their own budget from readers
-    /// (`Limits::read_bytes` allows for that).
+    /// Returns the length, or half of the buffer's memory charge if that is more. The charge can
+    /// far exceed the length: 1 MiB + 4 KiB is charged as 2 MiB, and a read that hit the end of a
+    /// file is charged for its requested length. Counting at least half of it ensures that leased
+    /// buffers occupy at most twice the lease budget. `Limits::read_bytes` allows for that much.
     fn pinned_bytes(&self) -> usize {
         self.as_ref().len().max(self.charged_bytes() / 2)
     }

@@ -21,8 +21,8 @@ use super::remote::RemoteQueue;
 use super::request::{Action, Completion, Request, Wait};
 
 /// Up to this many readiness waits are passed to `ppoll` instead of being added to the epoll set.
-/// The embedding application typically waits for one epoll set of its own, and adding that to ours
-/// would walk all its members under a global lock.
+/// The embedding application typically waits for one epoll set of its own. Nesting that set in ours
+/// would make the kernel walk all its members under a global lock.
 const PPOLL_WAITS_MAX: usize = 4;
 
 /// The key of the eventfd through which other threads wake the loop.
@@ -134,7 +134,8 @@ impl Epoll {
     }
 
     pub(super) fn has_events(&mut self) -> bool {
-        // An error counts as an event, so that the loop's next call to `enter` reports it.
+        // An error counts as an event, so that the loop's next call to `wait_for_events` reports
+        // it.
         self.has_completions()
             || self.enter(Wait::NonBlocking).is_err()
             || !self.completed_waits.is_empty()

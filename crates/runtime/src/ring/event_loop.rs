@@ -117,8 +117,8 @@ impl LocalState {
         let expected = polling.expected_event(in_flight, has_changed);
         let (timer, is_submitted) = (self.timers.next_deadline(), Cell::new(false));
         let has_work = || {
-            // Submit only once polling has begun. A loop that sleeps instead submits in the same
-            // system call as its wait.
+            // Submit pending I/O on the first check of the busy-poll, and not earlier. If there is
+            // no busy-poll, the loop saves a system call by submitting and sleeping in one.
             if !is_submitted.replace(true) {
                 self.enter(Wait::NonBlocking);
             }
@@ -225,8 +225,8 @@ impl LocalState {
                 if cancel && let Some(queues) = &mut *self.io_queues.borrow_mut() {
                     queues.cancel_all();
                 }
-                // Operations that are still in the backlog are submitted now, and cancelled in the
-                // next round.
+                // This also submits operations that did not fit into the ring earlier. They can
+                // only be cancelled in the next pass of this loop.
                 self.remote.prepare_to_sleep();
                 self.enter(Wait::AtMost((until - now).min(Duration::from_millis(100))));
                 self.remote.mark_awake();

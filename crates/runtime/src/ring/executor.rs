@@ -34,7 +34,8 @@ use crate::polling::Polling;
 pub(crate) struct Options {
     /// The size of the submission queue, which limits the operations submitted per system call. The
     /// kernel rounds it up to a power of two. The completion queue is eight times as large (at
-    /// least 64 entries) and limits the operations in flight. Further operations wait in a backlog.
+    /// least 64 entries) and limits the operations in flight. Further operations wait in an
+    /// overflow queue.
     pub(crate) entries: u32,
     /// The size to which the buffer pool may grow.
     pub(crate) pool_bytes: usize,

@@ -40,8 +40,9 @@ struct PoolShared {
     remote: Option<Arc<RemoteQueue>>,
     state: Mutex<PoolState>,
     wake_worker: Condvar,
-    /// Written only under the lock. The fences in [`RemoteQueue`] order it against the event loop
-    /// going to sleep.
+    /// Written only while `state` is locked. Relaxed ordering is enough: the fences in
+    /// [`RemoteWakeQueue`] ensure that the event loop either sees this flag before it sleeps, or is
+    /// woken.
     has_completions: AtomicBool,
 }
 

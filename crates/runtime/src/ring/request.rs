@@ -36,8 +36,8 @@ pub(super) struct Transfer {
 // access to the memory.
 unsafe impl Send for Request {}
 
-/// Caps the length of one call, because the kernel transfers less than 2 GiB at a time. The caller
-/// requests the rest again.
+/// Caps the length of one read or write, because the kernel transfers less than 2 GiB at a time.
+/// The caller sees a short transfer, and issues another request for the rest.
 pub(super) fn capped_len(len: usize) -> u32 {
     len.min(1 << 30) as u32
 }

@@ -130,7 +130,7 @@ thread_local! {
 }
 
 /// Calls `wakes`, and schedules the tasks that it wakes with the same priority as tasks woken by
-/// other threads. On a thread of another runtime this is a plain call.
+/// other threads. On a thread without a ring executor, scheduling is unaffected.
 pub(crate) fn with_remote_priority(wakes: impl FnOnce()) {
     struct Restore(bool);
     impl Drop for Restore {
@@ -162,8 +162,8 @@ fn schedule(remote: &Arc<RemoteQueue>, ready: ReadyTask) {
 /// Runs foreign code, such as a task, a waker or a destructor, and discards any panic from it.
 pub(super) fn ignore_panic(call: impl FnOnce()) {
     if let Err(payload) = catch_unwind(AssertUnwindSafe(call)) {
-        // The payload's destructor may panic too, and so may that of the second payload. Leak the
-        // second to end the chain.
+        // Dropping the panic payload may itself panic, with a second payload that could do the
+        // same. Leak the second payload to end the chain.
         if let Err(second) = catch_unwind(AssertUnwindSafe(|| drop(payload))) {
             std::mem::forget(second);
         }

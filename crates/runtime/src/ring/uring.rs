@@ -23,7 +23,7 @@ const CANCEL_WAIT_KEY: u64 = u64::MAX - 2;
 /// The completion queue slots that are reserved for internal entries.
 const RESERVED_COMPLETIONS: usize = 8;
 
-/// An io_uring, with a backlog for entries that do not fit into it.
+/// An io_uring, with an overflow queue for entries that do not fit into it.
 pub(super) struct Uring {
     ring: IoUring,
     /// Entries that are waiting for capacity. The kernel is never given more operations than its
@@ -135,8 +135,9 @@ impl Uring {
         }
     }
 
-    /// Moves entries from the backlog to the submission queue while there is capacity. Returns true
-    /// if more could be moved once the full submission queue has been submitted.
+    /// Moves entries from the overflow queue to the submission queue while there is capacity.
+    /// Returns true if it stopped because the submission queue is full, so that the caller should
+    /// submit and call this again.
     fn flush_backlog(&mut self) -> bool {
         if !self.is_eventfd_armed && !self.ring.submission().is_full() {
             let watch = opcode::PollAdd::new(Fd(self.eventfd), libc::POLLIN as u32).multi(true);
@@ -154,12 +155,14 @@ impl Uring {
         !self.is_eventfd_armed
     }
 
-    /// Returns the number of operations that have not completed, including the backlog.
+    /// Returns the number of operations that have not completed, including those in the overflow
+    /// queue.
     pub(super) fn outstanding_ops(&self) -> usize {
         self.in_flight + self.backlog.len()
     }
 
-    /// Like `outstanding_ops`, but without the readiness waits that have left the backlog.
+    /// Returns the number of file operations in flight, plus all entries in the overflow queue,
+    /// even those that are readiness waits.
     pub(super) fn outstanding_file_ops(&self) -> usize {
         self.file_ops_in_flight() + self.backlog.len()
     }
@@ -176,8 +179,9 @@ impl Uring {
     /// Submits the queued entries, runs the kernel's deferred work, and waits for a completion as
     /// `wait` allows. Makes no system call if there is nothing to do and no wait.
     pub(super) fn enter(&mut self, wait: Wait) -> io::Result<()> {
-        // Submit all backlog entries that fit before sleeping, because the operations submitted so
-        // far may never complete.
+        // Before sleeping, submit as much of the overflow queue as possible. The operations
+        // submitted so far may never complete, and then nothing would wake the loop to submit the
+        // rest.
         while self.flush_backlog() {
             self.enter_once(Wait::NonBlocking)?;
             if self.ring.submission().is_full() {

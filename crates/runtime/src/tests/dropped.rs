@@ -40,7 +40,7 @@ fn a_write_completes_after_its_future_is_dropped() {
 }
 
 /// The kernel fills the buffers of abandoned reads while the shard shuts down. Freeing them too
-/// early corrupts the heap, which reads of 16 and 64 KiB triggered within a few rounds.
+/// early corrupts the heap. Reads of 16 and 64 KiB expose such corruption within a few rounds.
 #[test]
 fn abandoned_reads_complete_before_the_executor_is_dropped() {
     for round in 0..5 {

@@ -12,8 +12,9 @@ use corelog_io::{File, Open, Spawn};
 
 use super::*;
 
-/// The number of tasks to run in sequence. The race window is only a few instructions long. Only
-/// `scripts/foreign-wakes.sh`, which widens it and runs more tasks, hits it reliably.
+/// The number of tasks to run in sequence. The race between a task completing and another thread
+/// dropping its waker is only a few instructions wide. Only `scripts/foreign-wakes.sh`, which
+/// widens the window and runs more tasks, hits it reliably.
 fn task_count() -> usize {
     corelog_testkit::campaign_size(200, 5_000)
 }
@@ -74,7 +75,8 @@ fn a_task_can_complete_while_another_thread_drops_its_waker() {
     });
 }
 
-/// The same race, for file operations that complete on a file thread.
+/// A file thread wakes the task that waits for its operation, and drops the waker just as that task
+/// completes. A double free aborts the test.
 #[test]
 fn file_operations_can_complete_while_their_thread_drops_the_waker() {
     const CREATE: Open =

@@ -23,8 +23,8 @@ fn open_flags_of(path: &Path) -> Vec<libc::c_int> {
 }
 
 /// The runtime must use the descriptor that we opened, and without O_NONBLOCK, which makes io_uring
-/// return EAGAIN. A `short` (small) file never has O_DSYNC; `tests/system/traced_syncs.rs` checks
-/// how files are synced.
+/// return EAGAIN. O_DSYNC is not expected, because it is never set for a file opened with
+/// `Open::short` (a small file). `tests/system/traced_syncs.rs` checks how files are synced.
 #[test]
 fn open_flags_are_set_on_the_descriptor_that_does_the_io() {
     on_shard("flags", |platform, dir| async move {

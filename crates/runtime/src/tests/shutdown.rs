@@ -157,8 +157,8 @@ fn no_file_in_the_data_directory_stays_open_after_shutdown() {
 }
 
 /// Makes thousands of round trips to a file thread. Each is a chance for glommio to park although
-/// the result is ready (`glommio/timers.rs`). Without the heartbeat, this test hung on a busy
-/// machine.
+/// the result is ready. On a busy machine, only the periodic wake-up in `glommio/timers.rs` keeps
+/// this test from hanging.
 #[test]
 fn no_wakeup_from_a_file_thread_is_lost() {
     for_each_runtime(|runtime| {

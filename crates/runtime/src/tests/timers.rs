@@ -56,7 +56,8 @@ fn reading_the_executor_counts_does_not_reset_them() {
                 let _ = counts();
             });
         }
-        // The tasks have run after one iteration, and are included in the counts after the next.
+        // Yield twice: the spawned tasks run in one event-loop iteration, and glommio's statistics
+        // include them only after the next.
         platform.spawn().turn_to_io().await;
         platform.spawn().turn_to_io().await;
         let after = counts();
@@ -65,7 +66,8 @@ fn reading_the_executor_counts_does_not_reset_them() {
     });
 }
 
-/// Storage calls `turn_to_io` after it has kept the shard busy.
+/// The storage layer relies on `turn_to_io` to let the event loop process I/O after a long stretch
+/// of CPU work.
 #[test]
 fn turn_to_io_always_advances_the_iteration_count() {
     on_shard("turns", |platform, _| async move {

@@ -11,8 +11,9 @@ use crate::machine::Resources;
 const DEFAULT_JOURNAL_BYTES: usize = 256 << 20;
 
 impl EngineBuilder {
-    /// Whether partitions stay writable after a journal was lost. This is for a state machine,
-    /// which restores the lost batches from its own log.
+    /// Whether partitions stay writable after a journal was lost. This is for a [state
+    /// machine](Self::state_machine), whose embedder restores the lost batches from its own log,
+    /// such as Raft's.
     pub fn accept_journal_loss(mut self, accept: bool) -> Self {
         self.open_rules.accept_journal_loss = accept;
         self
@@ -57,10 +58,10 @@ impl EngineBuilder {
     }
 
     /// A shard uses its journal while more than this number of its partitions receive small
-    /// batches. Durable batches are small below 64 KiB. Others are small if they average below 8
-    /// KiB, or below 16 KiB at `Written`. With 0, the journal takes every batch that fits. By
-    /// default the threshold is 8, and the journal also takes batches whenever that is cheaper for
-    /// the device.
+    /// batches. What counts as small depends on the acknowledgement level: below 64 KiB at
+    /// `Durable`, an average below 16 KiB at `Written`, and an average below 8 KiB at `Appended`.
+    /// With 0, the journal takes every batch that fits. By default the threshold is 8, and the
+    /// journal also takes batches whenever that is cheaper for the device.
     pub fn journal_above(mut self, partitions: usize) -> Self {
         self.journal_above = Some(partitions);
         self

@@ -210,8 +210,8 @@ impl HandOverRun {
         Ok(None)
     }
 
-    /// Reports the progress periodically. Fails when there has been no progress for `timeout`, or
-    /// when `waits` returns false.
+    /// Passes the progress to `keep_waiting` periodically. Fails when there has been no progress
+    /// for `timeout`, or when `keep_waiting` returns false.
     async fn supervise(
         &self,
         timeout: Duration,

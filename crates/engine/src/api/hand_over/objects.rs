@@ -35,8 +35,8 @@ impl ObjectVerifier {
         }
     }
 
-    /// Succeeds if the objects of `manifest` hold every message, except accepted losses that the
-    /// local `log` lacks too.
+    /// Succeeds if the objects of `manifest` hold every message. A message may be missing only if
+    /// an operator has accepted its loss and the local `log` does not have it either.
     pub(super) async fn verify(
         &self,
         client: &Client,
@@ -96,8 +96,9 @@ impl ObjectVerifier {
             )
         };
         let mut object = read().await?;
-        // A store whose requests are briefly misrouted reports intact objects as missing. A loss is
-        // therefore cached only if it is found again after the store has returned the manifest.
+        // An object store whose requests are briefly misrouted reports intact objects as missing.
+        // So before caching a loss, read the manifest to prove that requests reach the right
+        // bucket, and then read the object again.
         if !object.lost_offsets.is_empty() {
             self.tier.store.get_range(&manifest_key(incarnation_and_partition.0), 0..1).await?;
             object = read().await?;

@@ -41,7 +41,8 @@ pub enum HandOverError {
          `corelog-broker cluster replace NODE HOST:PORT`"
     )]
     Member,
-    /// The directory is a backup, a read-only restore or an unconfirmed copy, or is fenced.
+    /// The directory is not the confirmed owner of the bucket: it is a backup, a read-only restore
+    /// or an unconfirmed copy, or another node has taken the bucket over.
     #[error(
         "this directory is not the confirmed owner of the bucket; check the bucket's name and prefix, \
          or run `corelog-broker tier take-over` first"

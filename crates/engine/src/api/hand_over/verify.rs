@@ -75,9 +75,9 @@ pub(super) async fn check_catalog(client: &Client, tier: &Tier) -> Result<(), Ve
 /// Returns the offset below which the partition has sealed its segments and considers them
 /// published.
 ///
-/// The bucket's manifest may list more: after a take-over, it can list a segment that is still
-/// active locally. The partition withdraws that segment and uploads it again, so the bucket would
-/// lack it if the engine were closed in between.
+/// The bucket's manifest may list more. After this directory has taken a bucket over, the manifest
+/// can list a segment that is still active locally. The partition removes that segment from the
+/// manifest and uploads it again, so the bucket would lack it if the engine were closed in between.
 async fn published_end(client: &Client, id: PartitionId) -> Result<u64, VerifyError> {
     let snapshot = client
         .shard_client

@@ -1,4 +1,5 @@
-//! Checks decisions against the current evidence, then records and applies them.
+//! Accepts data losses on an operator's request. Each decision is checked against the damage as it
+//! is at present, then recorded and applied.
 
 use std::ops::Range;
 use std::{io, iter};
@@ -20,7 +21,7 @@ impl Decision {
         self.evidence.as_ref().is_none_or(|named| named == evidence)
     }
 
-    /// Returns the loss in `found` that this decision refers to, or the reason why it cannot be
+    /// Returns the loss in `losses` that this decision refers to, or the reason why it cannot be
     /// accepted.
     fn find_acceptable_loss(&self, mut found: Vec<Loss>) -> Result<Loss, AcceptError> {
         found.retain(|loss| loss.id == self.id || loss.state == LossState::Unverified);
@@ -78,8 +79,8 @@ impl LossSurvey<'_> {
         decision: &Decision,
         before_recreating: BeforeRecreateHook<'_>,
     ) -> AcceptResult {
-        // With an empty list, the query returns the partition's state without verifying any
-        // segment.
+        // Accepting an empty list of ranges changes nothing and verifies no segment. The query
+        // serves only to learn the partition's state.
         let response =
             self.query(id, &LossQuery::AcceptEach(Vec::new())).ok_or(AcceptError::TimedOut)?;
         let (is_served, dir) = (response.is_ok(), self.dir.partition_dir(id));
@@ -125,8 +126,8 @@ impl LossSurvey<'_> {
         };
         let files = self.segment_files(id);
         let chosen = || decisions.iter().filter_map(|it| Some((it, it.message_range()?.1)));
-        // An open partition does not notice a file that was restored meanwhile, but listing its
-        // losses does.
+        // An operator may have put a missing segment file back. An open partition notices that only
+        // when its losses are listed, so list them first if a relevant file has changed.
         let may_be_restored = chosen().any(|(_, offsets)| files.changed_file_may_hold(offsets));
         let listed = if may_be_restored { search(LossQuery::Known)? } else { Vec::new() };
         let check = |(decision, offsets): (&Decision, Range<u64>)| {

@@ -18,7 +18,8 @@ pub enum LossId {
     Directory(PartitionId),
     /// Messages of a partition.
     Messages(PartitionId, Range<u64>),
-    /// The end of a log, which recovery has truncated at this offset although no crash explains its damage.
+    /// The end of a log, which recovery has truncated at this offset because of damage that a crash
+    /// cannot have caused.
     Tail(PartitionId, u64),
 }
 

@@ -41,7 +41,7 @@ pub struct Loss {
     pub offsets: Range<u64>,
     /// A human-readable description of the cause.
     pub cause: String,
-    /// The other copies that were tried, each with its result.
+    /// The other copies of the data, such as the bucket's, that were tried, each with its result.
     pub tried: Vec<String>,
     /// Whether some copy could not be read, in which case the loss cannot be accepted yet.
     pub is_uncertain: bool,

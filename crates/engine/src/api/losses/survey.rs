@@ -1,4 +1,5 @@
-//! Collects the evidence of each kind of loss, and checks the other copies, within one deadline.
+//! Finds lost data of every kind, and checks whether another copy, such as the bucket's, still
+//! holds it. All requests of one survey share a deadline.
 
 use std::collections::VecDeque;
 use std::fs;
@@ -61,7 +62,8 @@ impl<'a> LossSurvey<'a> {
     pub(crate) fn without_bucket_check(client: &'a Client, timeout: Option<Duration>) -> Self {
         let control = &*client.control;
         let deadline = Instant::now() + timeout.unwrap_or(FOREVER).min(FOREVER);
-        // Pinned, so that no request reaches a later partition with the same id.
+        // `pinned` makes requests to a deleted partition fail, instead of reaching a new partition
+        // that reuses its id.
         let shard_client = control.shards.client(&ClientLimits::default()).pinned();
         LossSurvey {
             client,
@@ -76,8 +78,8 @@ impl<'a> LossSurvey<'a> {
         let (mut losses, partitions) =
             (self.journal_losses(), self.client.control.used_partitions());
         if self.bucket_status == Err(BucketCheckError::TimedOut) {
-            // The store did not respond, and querying the partitions would wait for it again for
-            // each of them.
+            // The object store did not respond. Each partition query would wait for it again, so
+            // report all partitions as unverified instead.
             losses.extend(
                 partitions
                     .into_iter()
@@ -239,8 +241,9 @@ impl<'a> LossSurvey<'a> {
             Err(why) => return loss.with_unreadable_copy("bucket", &why),
         }
         loss.tried.extend(bucket.has_bucket().then(|| "bucket (not stored there)".to_owned()));
-        // A partition that is not served stays listed as lost, so that accepting the loss again
-        // retries opening it.
+        // Report a recorded decision as `Accepted` only if the partition is open. Otherwise it
+        // stays `Lost`, so that the operator can accept the loss again, which retries opening the
+        // partition.
         if served_end.is_some()
             && DecisionMarker::for_loss(&self.dir.partition_dir(id)).covers(&loss.evidence)
         {
@@ -293,8 +296,8 @@ pub(super) struct SegmentFiles {
 }
 
 impl SegmentFiles {
-    /// Returns the evidence for the loss of `offsets`. It changes if the partition is replaced or a
-    /// file is restored.
+    /// Returns the [`Loss::evidence`] for the loss of `offsets`. The text changes if the partition
+    /// is replaced or a file is restored, which invalidates a decision that was based on it.
     pub(super) fn evidence(&self, offsets: &Range<u64>) -> String {
         let files = self.files.iter().filter(|(base, _)| offsets.contains(base)).count();
         format!("incarnation {} has {files} files there", self.incarnation)

@@ -1,8 +1,9 @@
-//! Tails that recovery has truncated although no crash explains their damage.
+//! Losses at the end of a log, which recovery has truncated because of damage that a crash cannot
+//! have caused.
 //!
-//! The evidence is the copy `quarantine/{offset}.altered`, which recovery stores before it
-//! truncates. The loss is therefore listed regardless of which command ran the recovery. Acceptance
-//! renames the copy.
+//! Before it truncates, recovery copies the removed bytes to `quarantine/{offset}.altered`. Losses
+//! are listed from these files, so it does not matter which command ran the recovery. Accepting a
+//! loss renames its file.
 
 use std::fs::{self, File};
 use std::io;
@@ -27,8 +28,8 @@ use crate::limits::BUSY_RETRY_DELAY;
 
 impl LossSurvey<'_> {
     pub(crate) fn tail_losses(&self, id: PartitionId, incarnation: u64) -> Vec<Loss> {
-        // A cluster member refills its committed offsets from other replicas, or lists them as lost
-        // messages.
+        // A cluster member has no tail losses. It fetches truncated messages that were committed
+        // from other replicas, and reports those that it cannot get as `LossId::Messages`.
         if self.client.control.reconciler.opener().rules.state_machine {
             return Vec::new();
         }
@@ -40,7 +41,8 @@ impl LossSurvey<'_> {
         })
     }
 
-    /// The tails that were truncated at one offset. They share their id and evidence.
+    /// Returns one loss for each time that the log was truncated at `offset`. All have the same
+    /// `id` and `evidence`.
     fn tail_losses_at(
         &self,
         id: PartitionId,
@@ -125,12 +127,13 @@ impl LossSurvey<'_> {
     }
 }
 
-/// The header with the highest offset in the copy of a tail. Its batch may be damaged.
+/// Returns the batch header with the highest offset in the quarantined tail at `path`. Its batch
+/// may be damaged.
 fn last_header(path: &Path, id: PartitionId, offset: u64) -> io::Result<Option<BatchHeader>> {
     let (file, mut window) = (File::open(path)?, [0; 16 * BATCH_HEADER_LEN]);
     let (len, mut at, mut last) = (file.metadata()?.len(), 0, None::<BatchHeader>);
     while at < len {
-        // Trailing zeros were stripped from the copy, so pad the window with zeros.
+        // The file was stored without its trailing zeros, so pad the window with zeros.
         window.fill(0);
         let filled = (len - at).min(window.len() as u64) as usize;
         file.read_exact_at(&mut window[..filled], at)?;

@@ -1,4 +1,5 @@
-//! Tests of the fast path, on the file system of the target directory.
+//! Tests of `FastOpenDir`, which opens files without a helper thread. They use the file system that
+//! holds Cargo's `target` directory.
 
 use std::fs::{self, File};
 use std::os::fd::AsFd;
@@ -21,7 +22,7 @@ fn dir_with_file() -> (TempDir, FastOpenDir, PathBuf) {
     let dir = temp_dir();
     let file = dir.path().join("a");
     fs::write(&file, [1; 5]).expect("it is new");
-    // Built directly, so that the tests run on every file system.
+    // Bypass `try_new`, which accepts only ext4, so that the tests run on every file system.
     let opened = File::open(dir.path()).expect("it is there");
     let device = rustix::fs::fstat(&opened).expect("it is open").st_dev;
     let fast_open_dir = FastOpenDir { path: dir.path().to_owned(), dir: opened.into(), device };
@@ -67,7 +68,7 @@ fn new_missing_symlinked_and_outside_files_skip_the_fast_path() {
     let link = dir.path().join("link");
     symlink(&file, &link).expect("it is new");
     assert!(fast_open_dir.open(&link, OPEN_LOCKED).is_none(), "a link to a file");
-    // /proc is a file system of its own, and in memory.
+    // Link into /proc, which is always a different file system and needs no disk access.
     let out = dir.path().join("out");
     symlink("/proc/self", &out).expect("it is new");
     let read = Open { write: false, lock: false, ..OPEN_LOCKED };

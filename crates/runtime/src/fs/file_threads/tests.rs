@@ -6,8 +6,7 @@ use corelog_testkit::wait::{LIMIT, until};
 
 use super::*;
 
-/// Submits a job that signals `begun` when it starts, and then hangs until the sender of `end` is
-/// dropped.
+/// Submits a job that signals `job_started`, and then hangs until the sender of `end` is dropped.
 fn submit_hanging_job(
     ops: &FileOps,
     begun: &mpsc::Sender<()>,

@@ -1,4 +1,5 @@
-//! Tests of a full ring: operations wait in the backlog without blocking wake-ups or each other.
+//! Tests of a full ring: operations wait in the overflow queue without blocking wake-ups or each
+//! other.
 
 use std::cell::Cell;
 use std::fs;
@@ -50,7 +51,7 @@ fn the_backlog_is_submitted_before_the_loop_sleeps() {
 
 #[test]
 fn pending_readiness_waits_do_not_block_io_and_can_be_cancelled() {
-    // At most 56 operations are in flight.
+    // This ring allows 56 file operations in flight, far fewer than the readiness waits below.
     let executor = tiny_executor(0);
     executor.run(with_timeout(async {
         let (silent, writer) = pipe();
@@ -64,7 +65,8 @@ fn pending_readiness_waits_do_not_block_io_and_can_be_cancelled() {
             let (count, _) = zeros.read_at(Buffer::alloc(4096), 0, 4096).await;
             assert_eq!(count.expect("it reads"), 4096);
         }
-        // Keys are reused here, and cancelling one wait must not complete another.
+        // The new waits reuse the operation keys of the cancelled ones. A cancellation must not hit
+        // the new wait that has the same key.
         let (ready, mut ready_writer) = pipe();
         for _ in 0..10 {
             waits.truncate(70);

@@ -108,8 +108,8 @@ fn a_write_to_a_full_disk_returns_enospc() {
 
 #[test]
 fn operations_beyond_the_ring_capacity_all_complete() {
-    // The ring has 2 submission entries and 64 completion entries, so at most 56 operations are in
-    // flight.
+    // The ring has 2 submission entries and 64 completion entries, 8 of them reserved, so at most
+    // 56 operations are in flight.
     for pool in [0, 1 << 20] {
         let (dir, executor) = (temp_dir(), tiny_executor(pool));
         executor.run(async {
@@ -162,7 +162,7 @@ fn a_dropped_read_keeps_its_buffer_until_the_kernel_is_done() {
         for read in &mut reads {
             assert!(!poll_once(read).await);
         }
-        // Submit the reads, including any in the backlog.
+        // Submit the reads, including those that did not fit into the submission queue.
         turn_to_io().await;
         drop(reads);
         drop(reader);
@@ -189,7 +189,7 @@ fn a_pending_read_is_cancelled_when_the_executor_is_dropped() {
     let writer = executor.run(async {
         let Pipe { reader, writer } = pipe();
         let reader = Rc::new(reader);
-        // Some of these reads have to wait in the backlog.
+        // These are more reads than the ring holds, so some wait in its overflow queue.
         for _ in 0..100 {
             let reader = Rc::clone(&reader);
             spawn(async move {
@@ -248,7 +248,8 @@ fn a_file_stays_open_until_its_last_operation_completes() {
 #[test]
 fn the_pool_is_registered_in_chunks_up_to_its_share_of_locked_memory() {
     const MIB: usize = 1 << 20;
-    // Only a privileged process can count on more than one chunk.
+    // Only a process that RLIMIT_MEMLOCK does not restrict is sure to be able to register more than
+    // one chunk.
     let chunks = if crate::memory::memlock::lockable_per_shard(0, 1) == usize::MAX { 3 } else { 1 };
     let lockable_bytes = usize::from(chunks) * 2 * MIB;
     let dir = temp_dir();

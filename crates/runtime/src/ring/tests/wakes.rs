@@ -46,9 +46,10 @@ impl Signal {
 }
 
 /// Spawns a thread with its own executor that plays ping-pong for `rounds` rounds: it waits for
-/// `theirs`, then raises `mine`. Every `pause` rounds it spins for a random time before replying.
-/// The first flag of `mode` runs the exchange in a task instead of the main future. The second adds
-/// a background task that writes continuously, which makes the loop poll for completions.
+/// `theirs`, then increments `mine`. Once in `pause_every_rounds` rounds it spins for a random time
+/// before replying. The first flag of `mode` runs the exchange in a task instead of the main
+/// future. The second adds a background task that writes continuously, which makes the loop poll
+/// for completions.
 fn spawn_ping_pong_thread(
     rounds: u64,
     pause: u64,
@@ -79,7 +80,8 @@ fn spawn_ping_pong_thread(
             match in_task {
                 false => play.await,
                 true => {
-                    // Only a wake-up can end the loop's sleep here.
+                    // Wait for the task on a counter, without yielding or a timer. The event loop
+                    // can then go to sleep, so a lost wake-up would hang the test.
                     let ended = Arc::new(Signal::default());
                     let theirs = Arc::clone(&ended);
                     spawn(async move {
