@@ -56,7 +56,7 @@ fn limits() -> Limits {
     }
 }
 
-/// Returns the number of open descriptors, excluding the one that lists them.
+/// Excludes the descriptor that is opened to list `/proc/self/fd`.
 fn open_descriptors() -> usize {
     fs::read_dir("/proc/self/fd").expect("Linux tells it").count() - 1
 }
@@ -200,8 +200,8 @@ fn two_thousand_partitions_stay_within_the_memory_and_descriptor_limits() {
     // The accepted long polls were dropped, so their slots become free again.
     verify_topic(&client, 1, PARTITIONS, 3);
     let grown = resident_bytes().saturating_sub(before);
-    // Allow one tail block and its metadata per partition, and double that: on a busy machine more
-    // appends and replies are in flight at once.
+    // Allow each partition one block of its tail buffer plus its metadata. The allowance is
+    // doubled, because on a busy machine more appends and replies are in flight at once.
     assert!(grown < u64::from(PARTITIONS) * (20 << 10), "{} KiB more", grown >> 10);
     let stats = client.stats_blocking().expect("it is open");
     let active: Vec<_> = stats.shards.iter().map(|shard| shard.active_handles).collect();

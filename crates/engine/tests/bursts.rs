@@ -35,6 +35,7 @@ fn partitions_release_their_memory_after_a_burst() {
     let warm = bursts(0..100);
     let grown = bursts(100..500).saturating_sub(warm);
     engine.close_blocking().expect("nothing failed");
-    // If the partitions kept only their per-batch bookkeeping, that alone would take 14 MiB.
+    // The limit of 8 MiB is low enough to detect a leak: merely failing to free the per-batch
+    // bookkeeping of these bursts would add 14 MiB.
     assert!(grown < 8 << 10, "{grown} KiB more behind bursts to 400 partitions");
 }

@@ -14,7 +14,6 @@ use metrics::{
     SharedString, Unit,
 };
 
-/// Name and labels of a series.
 type Series = (String, Vec<(String, String)>);
 
 /// A metrics recorder that stores all descriptions and values.

@@ -127,7 +127,7 @@ impl Bench {
         }
     }
 
-    /// Polls 1 MiB at a time. If `verifies` is set, it also checks every payload.
+    /// Polls 1 MiB at a time. If `should_verify` is set, it also checks every payload.
     fn read(&self, client: &Client, batches: std::ops::Range<u64>, verifies: bool) {
         let (mut next, end) =
             (batches.start * MESSAGES_PER_BATCH, batches.end * MESSAGES_PER_BATCH);

@@ -1,5 +1,5 @@
-//! Reuses the buffers of large range reads, because the kernel takes as long to zero new pages as
-//! to fill them.
+//! Reuses the buffers of large range reads. A new buffer needs new pages, and the kernel takes as
+//! long to zero them as it takes to fill them with the downloaded data.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 

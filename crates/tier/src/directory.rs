@@ -20,7 +20,7 @@ pub(crate) fn create(root: &Path) -> io::Result<()> {
     }
     DirBuilder::new().recursive(true).mode(0o700).create(root)?;
     root.ancestors().skip(1).filter_map(|parent| File::open(parent).ok()).try_for_each(|parent| {
-        // Some file systems that hold the ancestors cannot sync directories.
+        // Ignore `EINVAL`: an ancestor may be on a file system that cannot sync directories.
         parent.sync_all().or_else(|error| {
             if error.kind() == io::ErrorKind::InvalidInput { Ok(()) } else { Err(error) }
         })
@@ -36,8 +36,8 @@ pub(crate) fn check_mounted(root: &Path) -> io::Result<()> {
     }
 }
 
-/// Locks the directory of `object` until the returned file is dropped. This excludes other
-/// conditional writes and record writes there, also by other processes.
+/// Locks the directory that contains `object` until the returned file is dropped. This excludes
+/// other conditional writes and metadata writes in that directory, also by other processes.
 pub(crate) fn lock(object: &Path) -> io::Result<File> {
     let dir = object.parent().ok_or(io::ErrorKind::InvalidInput)?;
     match fs::create_dir(dir) {
@@ -59,8 +59,8 @@ fn is_number(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit())
 }
 
-/// Whether `key` is one of Corelog's metadata records, as opposed to a log or an index. Records are
-/// written only under [`lock`].
+/// Whether `key` names one of Corelog's metadata objects, such as a catalog or manifest, as opposed
+/// to a log or an index. Metadata objects are written only under [`lock_parent_dir`].
 pub(crate) fn is_record(key: &str) -> bool {
     let Some((directory, name)) = key.split_once('/') else {
         let is_numbered = |prefix: &str| key.strip_prefix(prefix).is_some_and(is_number);
@@ -94,7 +94,8 @@ fn walk(
     visit: &mut impl FnMut(&str, &Path) -> io::Result<()>,
 ) -> io::Result<()> {
     let entries = match fs::read_dir(dir) {
-        // A dangling link may lead to a volume that is not mounted.
+        // A missing directory counts as empty. A dangling symbolic link is an error instead,
+        // because it may lead to a volume that is not mounted.
         Err(error) if error.kind() == io::ErrorKind::NotFound && !dir.is_symlink() => return Ok(()),
         Err(error) if error.kind() == io::ErrorKind::NotADirectory && dir.is_file() => {
             return Ok(());
@@ -112,8 +113,8 @@ fn walk(
     Ok(())
 }
 
-/// The keys and lengths of the objects in `dir`. An entry that cannot be examined is an error only if
-/// it has one of Corelog's names.
+/// The keys and lengths of the objects in `dir`. A failure to `stat` an entry is an error only if
+/// the entry is named like an object that Corelog writes.
 pub(crate) fn list(root: &Path, dir: &Path) -> io::Result<Vec<(String, u64)>> {
     let mut objects = Vec::new();
     walk(root, dir, &mut |key, path| {
@@ -132,9 +133,9 @@ pub(crate) fn list(root: &Path, dir: &Path) -> io::Result<Vec<(String, u64)>> {
     Ok(objects)
 }
 
-/// Removes the temporary files of interrupted writes. The caller is the bucket's owner in run
-/// number `generation`, and it opened the store at time `opened`. A file that cannot be removed is
-/// left for the next startup.
+/// Removes the temporary files of interrupted writes. The caller must own the bucket. `generation`
+/// is the number of its current run, and `opened` is when it opened the store. A file that cannot
+/// be removed is left for the next startup.
 pub(crate) fn remove_unfinished(
     root: &Path,
     generation: u64,
@@ -142,8 +143,9 @@ pub(crate) fn remove_unfinished(
 ) -> io::Result<()> {
     walk(root, root, &mut |key, path| {
         let Some(target) = target_of_temporary(key) else { return Ok(()) };
-        // Keep recent files, because the current owner may be rewriting the index of an earlier
-        // generation.
+        // Keep files that were modified since the store was opened, even if their key has an
+        // earlier generation: this run may be rewriting the index of a segment that an earlier run
+        // uploaded.
         let is_old =
             || fs::metadata(path).and_then(|file| file.modified()).is_ok_and(|at| at < opened);
         if generation_of_key(target).is_some_and(|of| of < generation) && is_old() {
@@ -151,7 +153,8 @@ pub(crate) fn remove_unfinished(
         } else if is_record(target)
             && let Ok(_lock) = lock(path)
         {
-            // A live writer holds the lock until it has renamed its file.
+            // A writer holds the lock until it has renamed its temporary file. So a temporary file
+            // that still exists once the lock is acquired was abandoned.
             let _ = fs::remove_file(path);
         }
         Ok(())

@@ -101,7 +101,8 @@ impl FromStr for Location {
                     path.map_err(|()| OpenError::Url("write file:///path, with three slashes"))?,
                 )
             }
-            // A bare word is more likely a bucket than a directory.
+            // Text without a scheme or a leading `/` or `.` is refused, and not taken as a relative
+            // path, because it is more likely a bucket's name.
             _ => return Err(OpenError::Url("expected s3://bucket/prefix, /path or ./path")),
         };
         Ok(Location { text: text.to_owned(), kind })

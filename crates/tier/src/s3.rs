@@ -23,11 +23,12 @@ pub(crate) fn build_client(
     let mut variables: Vec<_> = variables.into_iter().collect();
     // After sorting, AWS_REGION comes later and overrides AWS_DEFAULT_REGION.
     variables.sort();
-    // Allow retries for a long time, because a failed part restarts the upload of its whole
-    // segment.
+    // Allow retries for a long time, because if one part of a multipart upload fails, the whole
+    // segment must be uploaded again.
     let backoff = BackoffConfig { max_backoff: Duration::from_secs(1), ..BackoffConfig::default() };
     let retry = RetryConfig { backoff, max_retries, retry_timeout: Duration::from_secs(120) };
-    // `Store` gives each request a timeout that suits its length.
+    // The client's fixed timeout is disabled, because `Store` computes a timeout for each request
+    // from the number of bytes to transfer.
     let mut options = ClientOptions::new()
         .with_timeout_disabled()
         .with_pool_idle_timeout(Duration::from_secs(15))
@@ -44,7 +45,8 @@ pub(crate) fn build_client(
     for (name, value) in variables.iter().filter(|(name, _)| name.starts_with("AWS_")) {
         let (key, value) = (name.to_ascii_lowercase().parse::<Key>(), value.trim());
         let Some(key) = key.ok().filter(|_| !value.is_empty()) else { continue };
-        // Skip static keys, because the client would prefer them to the role.
+        // If the URL requests an IAM role, skip static access keys, because the client would prefer
+        // them to the role.
         if bucket.uses_role && matches!(key, Key::AccessKeyId | Key::SecretAccessKey | Key::Token) {
             continue;
         }
@@ -61,7 +63,8 @@ pub(crate) fn build_client(
         builder = builder.with_config(key, value);
     }
     let has = |key| builder.get_config_value(&key).is_some();
-    // Without keys the client would query the instance metadata service.
+    // Without access keys the client would query the instance metadata service for credentials.
+    // That is allowed only if the URL requests a role.
     if !(bucket.uses_role || (has(Key::AccessKeyId) && has(Key::SecretAccessKey))) {
         return Err(OpenError::NoCredentials);
     }
@@ -78,8 +81,9 @@ pub(crate) fn build_client(
     }
     builder = builder.with_bucket_name(&bucket.name).with_disable_bulk_delete(true);
     let mut pooled = builder.clone().build();
-    // The system may have no CA certificates, which plain HTTP does not need. They are disabled
-    // only after a failure, because a proxy or a role's provider may need them.
+    // Building the client fails on a system without CA certificates. A plain HTTP endpoint needs
+    // none, so retry without loading them. The first attempt does load them, because a proxy or the
+    // credential provider of an IAM role may use HTTPS.
     if pooled.is_err() && is_http {
         builder = builder.with_config(Key::Client(ClientConfigKey::NoSystemCertificates), "true");
         pooled = builder.clone().build();

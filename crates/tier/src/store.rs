@@ -31,13 +31,14 @@ const THREADS_MAX: usize = 8;
 const BASE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The lowest speed at which a request does not time out, in bytes per second.
 const BYTES_PER_SECOND_MIN: u64 = 64 << 10;
-/// The length that is assumed for a listing, a whole object or the completion of an upload.
+/// The size that is assumed when computing the timeout of a request whose size is unknown: a
+/// listing, the read of a whole object, or the completion of a multipart upload.
 pub(crate) const ASSUMED_TRANSFER_BYTES: u64 = 4 << 20;
-/// Uploads below this length bypass the [`Window`], because their duration reflects the latency and
-/// not the bandwidth.
+/// Uploads below this length bypass the [`UploadWindow`]. The window estimates the bandwidth from
+/// the duration of uploads, and that of a small upload reflects only the latency.
 const WINDOWED_BYTES_MIN: usize = 64 << 10;
-/// How long a request may wait for a connection, or for the upload window while no earlier upload
-/// succeeds.
+/// How long a request may wait for a connection. It also limits the wait for space in the upload
+/// window, but that wait is extended for as long as other uploads keep succeeding.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(200);
 
 /// The number of retries of a request to S3. It is small, because the engine also retries.
@@ -124,8 +125,9 @@ impl Store {
         let failed = |error: std::io::Error| OpenError::Client(error.to_string());
         let mut builder = Builder::new_multi_thread();
         builder.worker_threads(worker_thread_count());
-        // Allow two threads per request: one may block on a lock whose holder needs another thread
-        // to finish.
+        // Allow two blocking threads per request. A request to a local directory may block a thread
+        // while it waits for a file lock, and the lock's holder needs another thread to finish its
+        // write.
         builder
             .enable_all()
             .max_blocking_threads(2 * (READS_MAX + WRITES_MAX))
@@ -197,8 +199,9 @@ impl Store {
             let has_timed_out = outcome.is_err();
             let _ = done
                 .send(outcome.map_or_else(|_| timeout_error(), |outcome| outcome.map_err(failed)));
-            // A write to a directory cannot be cancelled, so it must keep its lock until it
-            // completes.
+            // A write to a local directory cannot be cancelled, and dropping `work` would release
+            // its file lock while the write continues. So wait for it even after the timeout was
+            // reported.
             if has_timed_out && backend.is_directory() {
                 let _ = work.await;
             }

@@ -25,7 +25,9 @@ struct WindowState {
     bytes_in_flight: usize,
     requests_in_flight: u32,
     successes: u64,
-    /// The sum of the times that all requests have been in flight, up to `counted_until`.
+    /// The time that requests have spent in flight, summed over all requests, up to
+    /// `request_time_updated_at`. Its growth during an interval, divided by the interval's length,
+    /// is the average number of concurrent requests.
     busy_time: Duration,
     counted_until: Option<Instant>,
 }

@@ -10,7 +10,8 @@ pub(crate) const NO_LIMIT: u64 = u64::MAX;
 pub(super) const REPLICATED: &str = "replicated";
 pub(super) const PERSISTED: &str = "persisted";
 
-/// The keys under which durability is reported. Both sets are always accepted.
+/// Selects the option keys under which a topic's durability is reported, which differ between Iggy
+/// versions. As input, the keys of both versions are always accepted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum OptionKeys {
@@ -18,12 +19,12 @@ pub enum OptionKeys {
     EnforceFsync,
     /// `durability` and `consumer_offset_durability`, as in Iggy 0.11.0.
     Durability,
-    /// Both sets, for a client that may expect either.
+    /// The keys of both Iggy versions, for a client that may expect either.
     Both,
 }
 
 impl OptionKeys {
-    /// As [`describe_options`], with these keys.
+    /// Like [`describe_options`], but lists the durability keys that `self` selects.
     pub fn describe(self, scope: OptionScope) -> Vec<OptionDescription> {
         match scope {
             OptionScope::Stream | OptionScope::User => Vec::new(),

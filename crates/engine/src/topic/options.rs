@@ -23,8 +23,9 @@ pub struct TopicOptions {
     legacy: LegacyRetention,
 }
 
-/// Flags for the retention options that keep their looser meaning from format 1 until they are next
-/// updated, so that an upgrade deletes nothing.
+/// Flags for the retention options of a topic that was created with on-disk format 1, in which they
+/// deleted less data. Each option keeps that meaning until it is next updated, so that an upgrade
+/// deletes nothing.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct LegacyRetention {
     /// The active segment never expires.
@@ -139,13 +140,14 @@ impl TopicOptions {
         encode(values.map(|(key, (code, bytes))| (*key, HeaderValue::from_parts(*code, bytes))))
     }
 
-    /// The defaults of all other keys, as an encoded options block, sorted by key.
+    /// The defaults of all options that were not set explicitly, as an encoded options block,
+    /// sorted by key.
     pub fn derived(&self) -> Vec<u8> {
         self.blocks(OptionKeys::EnforceFsync).1
     }
 
     /// Returns two encoded options blocks: the explicitly set values, and the defaults of all other
-    /// keys. Durability is reported under `keys`.
+    /// options. `keys` selects the option keys under which durability is reported.
     pub fn blocks(&self, keys: OptionKeys) -> (Vec<u8>, Vec<u8>) {
         let (mut explicit, mut derived) = (BTreeMap::new(), BTreeMap::new());
         for option in keys.options() {

@@ -1,4 +1,4 @@
-//! Adopting the reference server's files without conversion.
+//! The engine opens files that the Iggy server wrote, without converting them.
 
 use std::fs;
 use std::path::Path;
@@ -9,7 +9,7 @@ use crate::support::{
     P, batch, file_names, fresh_dir, open_with_topic, partition_dir, poll_all, reopen_clean,
 };
 
-/// A partition directory that the reference server wrote: 1,548 messages in 20 batches.
+/// A partition directory that the Iggy server wrote: 1,548 messages in 20 batches.
 const REFERENCE_PARTITION_DIR: &str = "../format/tests/vectors/iggy-0.11/partition-0";
 const LOG_FILE: &str = "00000000000000000000.log";
 

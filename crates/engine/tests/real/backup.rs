@@ -136,8 +136,8 @@ fn a_failed_backup_is_recognised_and_unsuitable_destinations_are_refused() {
     assert!(matches!(builder(&backup, 1).open().err(), Some(OpenError::IncompleteBackup { .. })));
     let rebuilt = rebuild_catalog(&backup, TopicConfig::default());
     assert!(matches!(rebuilt, Err(OpenError::IncompleteBackup { .. })));
-    // Remove the marker to see what an older release sees, which ignores it. The backup must still
-    // be refused.
+    // Older releases ignore the `BACKUP-INCOMPLETE` marker. Remove it to simulate such a release:
+    // opening the backup must still fail.
     fs::remove_file(backup.join("BACKUP-INCOMPLETE")).unwrap();
     assert!(matches!(builder(&backup, 1).open().err(), Some(OpenError::Catalog(_))));
 }

@@ -1,4 +1,5 @@
-//! A busy shard notices wake-ups from other threads without an event-loop iteration.
+//! A busy shard notices wake-ups from other threads without waiting for the next iteration of its
+//! event loop.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -58,8 +59,8 @@ fn a_cross_shard_reply_wakes_a_busy_shard_within_one_loop_iteration() {
     catalog.create_stream("s").wait().expect("it is new");
     let config = TopicConfig { partitions: 2, ..TopicConfig::default() };
     catalog.create_topic(0, "t", config).wait().expect("it is new");
-    // A single attempt may miss by chance, and always does while the other shard gets no CPU time.
-    // So make many attempts.
+    // In a single attempt, the reply may arrive after the iteration has ended. It always does while
+    // the other shard gets no CPU time. So make many attempts.
     let count_fast_replies = |shard: ShardContext| async move {
         let ids = (0..2).map(|partition| PartitionId::new(0, 0, partition));
         let other =

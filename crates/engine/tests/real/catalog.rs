@@ -211,7 +211,8 @@ fn stream_topic_and_group_names_are_never_used_as_paths() {
     engine.close_blocking().expect("nothing is wrong");
 }
 
-/// A directory is deleted only if it has a tombstone. `catalog_crashes.rs` tests that case.
+/// Startup deletes a directory only if the catalog has a tombstone for it. These directories have
+/// none; `catalog_crashes.rs` tests directories that have one.
 #[test]
 fn unlisted_partition_directories_are_reported_and_kept() {
     let dir = fresh_dir("catalog_leftovers");

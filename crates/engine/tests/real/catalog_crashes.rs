@@ -146,10 +146,12 @@ fn assert_cleaned_up(data: &Path, wanted: &BTreeMap<PathBuf, u64>, what: &str) {
     assert_eq!(&incarnations_on_disk(data), wanted, "{what}: directories and their lives");
 }
 
-/// Applies `change` to `data` and returns the catalog from before any deletion was completed.
+/// Applies `change` to the data directory `data`. Returns the contents of the catalog file right
+/// after the commit, when it still has the tombstones of the directories to delete.
 fn committed_catalog(data: &Path, change: Change) -> Vec<u8> {
     let (engine, client) = reopen_clean(data, 1);
-    // A file in place of the trash makes deletions fail after the commit, so tombstones stay.
+    // Deleting a partition moves its directory into `trash/`. A regular file at that path makes the
+    // move fail after the commit, so the tombstones stay in the catalog.
     fs::write(data.join("trash"), "").expect("nothing was deleted yet");
     let _ = change(&client);
     let catalog = fs::read(data.join("catalog.redb")).expect("it is there");

@@ -197,8 +197,8 @@ fn reading_segment_files_directly_finds_durable_batches_and_changes_nothing() {
     engine.close_blocking().expect("nothing is wrong");
 }
 
-/// Creates a closed directory with three partitions, and locks one segment as a dying process
-/// would.
+/// Creates a cleanly closed data directory with three partitions. Also returns a file that holds
+/// the lock on one segment, as a previous process does until it has fully exited.
 fn dir_with_locked_segment(name: &str) -> (PathBuf, fs::File) {
     let dir = fresh_dir(name);
     let config = TopicConfig { partitions: 3, ..TopicConfig::default() };
@@ -211,16 +211,17 @@ fn dir_with_locked_segment(name: &str) -> (PathBuf, fs::File) {
     (dir, held)
 }
 
-/// A startup that waits for a lock reports its progress repeatedly, and the listener can cancel it.
-/// A later startup still succeeds.
+/// A startup that waits for a segment's file lock repeatedly calls the `on_progress` callback,
+/// which can cancel it. A later startup still succeeds.
 #[test]
 fn a_slow_startup_reports_progress_and_can_be_cancelled() {
     let ((dir, held), (other, other_held)) =
         (dir_with_locked_segment("progress"), dir_with_locked_segment("progress_cancelled"));
     let (calls, locks) = (AtomicUsize::new(0), Mutex::new(Some([held, other_held])));
     let ((report, reported), cancelled_dir) = (mpsc::channel(), other.clone());
-    // The cancelled startup runs inside the listener of the other startup. If it waited for its
-    // lock to time out, the outer lock would time out first.
+    // The startup to cancel runs inside the progress callback of another startup, which is also
+    // waiting for a file lock. This proves that cancellation is prompt: if the inner startup waited
+    // until its lock timeout, the outer one, which began earlier, would time out too.
     let listener = move |progress: corelog::stats::OpenProgress| {
         if calls.fetch_add(1, Ordering::Relaxed) == 1 {
             let cancelling = builder(&cancelled_dir, 1).on_progress(|_| ControlFlow::Break(()));

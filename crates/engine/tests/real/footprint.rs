@@ -1,4 +1,5 @@
-//! Resident memory grows with the load, except on glommio. Each test runs in its own process.
+//! Buffer pools start small, and their resident memory grows with the load. This does not apply to
+//! the glommio runtime. Each test runs in its own process.
 
 use std::fs;
 use std::path::Path;
@@ -21,7 +22,8 @@ fn resident_mib() -> usize {
 /// Returns the bytes registered with all io_uring rings of the process, or 0 if the locked-memory
 /// limit prevents registration.
 fn registered_bytes() -> usize {
-    // Some kernels omit the buffers of a ring that is busy.
+    // Take the maximum of several samples, because some kernels leave a ring's registered buffers
+    // out of `/proc/self/fdinfo` while the ring is busy.
     (0..20).map(|_| sample_registered_bytes()).max().unwrap()
 }
 

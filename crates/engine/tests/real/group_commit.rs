@@ -27,7 +27,8 @@ fn producers_on_a_shard_share_one_write_per_round() {
     block_on(engine.run_on_shard(0, start)).expect("it is open");
     assert_eq!(done_receiver.iter().count() as u64, PRODUCERS);
     let writes = client.stats_blocking().expect("it is open").shards[0].counts.writes;
-    // If the producers split into two alternating groups, there would be two writes per round.
+    // Ideally, each write carries one append of every producer. If the producers split into two
+    // groups that take turns, there would be twice as many writes.
     assert!(writes < ROUNDS * 3 / 2, "{writes} writes in {ROUNDS} rounds");
     engine.close_blocking().expect("nothing failed");
 }

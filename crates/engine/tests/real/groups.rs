@@ -73,10 +73,9 @@ fn assert_offset_refused(result: Result<(), GroupOffsetError>, want: GroupError)
 /// The state that the members in [`each_message_goes_to_exactly_one_member`] share.
 struct SharedProgress {
     auto_commit: bool,
-    /// The number of messages that have not been consumed yet.
     remaining: AtomicI64,
-    /// The members that have yet to join, in reverse order. Each joins when `remaining` falls to
-    /// its threshold.
+    /// The members that have yet to join, in reverse order, as `(threshold, member)`. Each joins
+    /// when `unconsumed_messages` falls to its threshold.
     joining: Mutex<Vec<(i64, Member)>>,
 }
 
@@ -317,8 +316,8 @@ fn a_long_poll_is_refused_after_its_partition_is_reassigned() {
         (vec![0], vec![1])
     );
     append(&client, 1, 1);
-    // An auto-committing poll must still return its messages to A, because no other member will get
-    // them.
+    // A has lost the partition, but its auto-committing poll has already advanced the group's
+    // offset. That poll must still return its messages, because no other member will get them.
     assert_eq!(offsets(&stores.wait().expect("it is stored")), [0]);
     let (member, partition) = (MEMBER_A, 1);
     assert_poll_refused(waits.wait(), GroupError::NotOwner { member, partition });
@@ -358,8 +357,8 @@ fn a_restart_clears_group_members_but_keeps_stored_offsets() {
         "nobody keeps one"
     );
     assert_eq!(poll_offsets(&client, MEMBER_B, 0).expect("it is B's"), [0; 0]);
-    // These messages are polled again, but they are already committed, so they do not delay the
-    // reassignment.
+    // B polls messages of partition 1 that are already committed. Only uncommitted messages delay a
+    // reassignment, so A gets the partition as soon as it joins.
     append(&client, 1, 1);
     client
         .store_offset(GROUP.partition(1), GROUP.consumer(), 10, Ack::Appended)

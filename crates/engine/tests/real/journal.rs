@@ -1,4 +1,5 @@
-//! The journal: turned on and off, replayed, lost, backed up, and outliving its partitions.
+//! Tests of the journal: enabling and disabling it, replay, lost journal files, backups, and
+//! journaled batches of deleted partitions.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -106,8 +107,9 @@ fn disabling_the_journal_after_a_crash_replays_it_and_restores_catalog_version_3
 fn replay_survives_changes_of_the_shard_count_and_journal_size() {
     let (mut dir, mut ledger) = crashed_dir("journal_shards");
     let mut pending = 12;
-    // The batches of the second run would not fit into the journal of the third. They are still
-    // journaled, because three of them stay below the 64 KiB burst that bypasses the journal.
+    // The second iteration journals more bytes than the third iteration's journal can hold, and
+    // replay must cope with that. Its batch length is chosen so that three batches stay below 64
+    // KiB, because a burst of that size would bypass the journal.
     for (shards, bytes, len) in [(3, 1 << 20, 100), (1, 4 << 20, 21_500), (2, 256 << 10, 100)] {
         let (engine, client) = open(journaled_builder(&dir, shards).journal_bytes(bytes + 100));
         assert_eq!((replayed_batches(&engine), journal_files(&dir).len()), (pending, shards));
@@ -353,8 +355,8 @@ fn a_catalog_older_than_the_journal_is_refused_until_it_is_rebuilt() {
         rebuild_catalog(&dir, TopicConfig::default()).unwrap();
         let (_engine, client) = open(journaled_builder(&dir, 1));
         ledger.assert_stored(&client);
-        // This catalog has no record of the deletion, so the missing directory might just be
-        // unmounted.
+        // If the topic was deleted, the restored catalog has no record of that. Its missing
+        // directory might just be unmounted, so the journal with its batches is kept in quarantine.
         assert_eq!(journal_files(&dir)[1..] == ["quarantine"], is_deleted);
     }
 }
@@ -397,7 +399,8 @@ fn purged_and_deleted_backlogs_are_released_and_never_replayed() {
     let (_engine, client) = open_with_partitions(journaled_builder(&dir, 1), 2);
     (0..2).for_each(|_| create_topic(&client, TopicConfig::default()));
     let (deleted, kept) = (PartitionId::new(0, 1, 0), PartitionId::new(0, 2, 0));
-    // The remaining partition's backlog keeps the other partitions' records in the journal.
+    // `kept` is appended to first and is not drained, so the journal cannot free the later records
+    // of the partitions that are purged and deleted below.
     ledger.append(&client, &[kept, nth_partition(0), nth_partition(1), deleted], 3, 100);
     client.catalog().purge_topic(0, 0).wait().unwrap();
     client.catalog().delete_topic(0, 1).wait().unwrap();
@@ -470,7 +473,8 @@ fn no_thread_or_descriptor_outlives_the_engine() {
         until("the other threads end", || threads(false), |threads| *threads == 0);
     }
     // On a busy machine a glommio executor may miss its startup deadline. It is replaced, but its
-    // two threads remain: see `leaks`. This allows that for 4 of the 14 starts.
+    // two threads remain (see `leaks.rs`). This test starts 14 executors, and tolerates 4 abandoned
+    // ones.
     let abandoned = if chosen::runtime() == Runtime::Glommio { 2 * 4 } else { 0 };
     until("the shards' threads end", || threads(true), |threads| *threads <= abandoned);
 }

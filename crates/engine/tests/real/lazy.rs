@@ -52,7 +52,8 @@ fn unused_partitions_have_statistics_but_no_directory() {
     engine.close_blocking().unwrap();
     assert!(rebuild_catalog(&dir, TopicConfig::default()).unwrap().missing.is_empty());
 
-    // Without the journal every partition has its directory again.
+    // Directories are created lazily only if the journal is enabled. A startup without it creates
+    // the missing ones.
     let (engine, client) = open(builder(&dir, 1).strict_directories(true));
     assert_eq!(
         (engine.opened().partitions, partitions_with_directories(&dir)),

@@ -27,9 +27,9 @@ fn resident_kib() -> u64 {
     line.split_whitespace().next().expect("a number").parse().expect("in kB")
 }
 
-/// A host may open and close engines repeatedly. glommio 0.9 leaks one eventfd and some tasks per
-/// shard and run, because it never drops its tasks' references to the eventfd. Corelog's buffers
-/// and state must not leak.
+/// An application may open and close engines repeatedly. Each time, glommio 0.9 leaks one eventfd
+/// and some tasks per shard, because it never drops its tasks' references to the eventfd. Corelog's
+/// buffers and state must not leak.
 #[test]
 fn a_hundred_restarts_leak_one_descriptor_per_shard_and_little_memory() {
     let name = "leaks::a_hundred_restarts_leak_one_descriptor_per_shard_and_little_memory";
@@ -64,7 +64,6 @@ fn a_hundred_restarts_leak_one_descriptor_per_shard_and_little_memory() {
     assert!(memory <= bound as u64, "{memory} KiB");
 }
 
-/// Polls `future` once, and drops it.
 fn poll_once_and_drop(mut future: impl Future + Unpin) {
     block_on(poll_fn(|cx| {
         let _ = Pin::new(&mut future).poll(cx);

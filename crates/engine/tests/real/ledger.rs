@@ -81,7 +81,8 @@ pub(crate) fn replayed_batches(engine: &Engine) -> u64 {
 
 /// Copies the directory of a running engine. The copy is what killing the process would leave.
 pub(crate) fn crash_image(client: &Client, dir: &Path, name: &str) -> PathBuf {
-    // A reply from the catalog thread shows that it has finished its earlier work.
+    // The stream is created only as a barrier: the reply shows that the catalog thread has finished
+    // its earlier work.
     client.catalog().create_stream(&format!("before {name}")).wait().unwrap();
     let image = dir.with_file_name(name);
     corelog_testkit::copy_at_one_moment(dir, &image);

@@ -195,11 +195,12 @@ fn peak_resident_bytes() -> u64 {
 /// The memory that the limits do not cover: code, stacks, the catalog's cache and tables.
 const MEMORY_OVERHEAD: u64 = 64 << 20;
 
-/// Returns the most memory that an engine with these limits may use while it serves polls of `poll`
-/// bytes. This does not cover a poll of a batch of the maximum size.
+/// Returns the most memory that an engine with these limits may use while it serves polls of
+/// `poll_bytes`. This does not cover a poll of a batch of the maximum size.
 fn memory_bound(limits: &Limits, poll: usize) -> u64 {
     let Limits { registered_bytes, write_bytes, cache_bytes, lease_bytes, .. } = limits;
-    // A lease pins up to twice its bytes. A poll also needs its read buffer and the caller's copy.
+    // A lease keeps a whole buffer alive, which may be twice as large as the leased bytes. A poll
+    // also needs its read buffer and the caller's copy.
     let named = registered_bytes + write_bytes + cache_bytes + 2 * lease_bytes + 3 * poll;
     named as u64 + MEMORY_OVERHEAD
 }
@@ -252,8 +253,9 @@ fn memory_is_bounded_by_the_limits_and_not_by_the_data() {
     fs::remove_dir_all(&dir).expect("it is ours");
 }
 
-/// A consumer holds all the leases that it may, in buffers that waste the most space. It can still
-/// poll the largest batch, even with the smallest allowed `read_bytes`.
+/// A consumer keeps poll replies until it reaches the lease limit. Each reply fills only about half
+/// of its buffer, which ties up the most read memory. The consumer can still poll a batch of the
+/// maximum size, even with the smallest allowed `read_bytes`.
 #[test]
 fn the_largest_batch_can_be_polled_while_all_leases_are_held() {
     let dir = fresh_dir("all_leases");
@@ -264,8 +266,9 @@ fn the_largest_batch_can_be_polled_while_all_leases_are_held() {
     let error = builder(&dir, 1).limits(less).open().map(drop).expect_err("it could wait for ever");
     assert!(error.to_string().contains("twice lease_bytes"), "{error}");
 
-    // Each batch is slightly longer than a power of two. One of them precedes the largest batch in
-    // its segment, so the largest batch is not block-aligned and needs the largest possible buffer.
+    // Each of these batches is slightly longer than a power of two, so it wastes almost half of its
+    // read buffer. The last of them shares a segment with the maximum-size batch that follows. That
+    // batch therefore starts at an unaligned position, and needs the largest possible buffer.
     let (engine, client) = open_with_topic(&dir, 1, small_segments());
     for tag in 0..41 {
         let bytes = batch(tag, 1, (512 << 10) + 8_192);

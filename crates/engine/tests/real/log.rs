@@ -92,8 +92,8 @@ fn append_one_more(client: &Client, before: &[SentBatch]) -> Vec<SentBatch> {
     vec![SentBatch { bytes, appended }]
 }
 
-/// The files look like the reference server's: names of 20 digits, only contiguous batches, and
-/// 24-byte index entries that point to the starts of batches.
+/// The files look like the Iggy server's: names of 20 digits, only contiguous batches, and 24-byte
+/// index entries that point to the starts of batches.
 #[test]
 fn closed_files_follow_the_reference_format() {
     let dir = fresh_dir("format_rules");

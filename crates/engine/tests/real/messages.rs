@@ -84,8 +84,8 @@ fn record_payloads_point_into_the_polled_buffers_without_a_copy() {
     }
 }
 
-/// Sets `offset_delta` to 7 in every frame. The reference server stores such batches, because it
-/// keeps the deltas that a producer sent.
+/// Sets `offset_delta` to 7 in every frame. The Iggy server stores such batches, because it keeps
+/// the deltas that a producer sent.
 fn with_wrong_offset_deltas(mut bytes: Vec<u8>) -> Vec<u8> {
     let batch = UnverifiedBatch::new(&bytes).unwrap().verify().unwrap();
     let lengths: Vec<_> = batch.frames().map(|frame| frame.bytes().len()).collect();

@@ -230,8 +230,8 @@ fn a_rebuilt_topic_inherits_nothing_from_the_previous_owner_of_its_id() {
 
 #[test]
 fn a_deletion_in_a_directory_copy_keeps_the_symlinked_data_of_the_original() {
-    // The symbolic link replaces, in turn, the directory of the partition, `partitions`, the topic,
-    // `topics` and the stream.
+    // Each iteration replaces one directory of `streams/0/topics/0/partitions/0` with a symbolic
+    // link, from the partition's (level 0) up to the stream's (level 4).
     for level in 0..5 {
         let dir = fresh_dir(&format!("stopped_original_{level}")).join("data");
         let (other, elsewhere) = (dir.with_file_name("copy"), dir.with_file_name("elsewhere"));
@@ -342,7 +342,8 @@ fn expiry_is_suspended_after_a_startup_with_the_clock_far_ahead() {
     assert_eq!(start(&engine), 0);
     drop(engine);
     let engine = builder(&dir, 1).open().unwrap();
-    // The first pass may only seal the segment, which the second pass then deletes.
+    // Wait for two retention passes: the first may only seal the expired segment, which the second
+    // then deletes.
     (0..2).for_each(|_| until_retention_has_run(&engine.client()));
     assert_eq!(start(&engine), 1, "a normal restart does not wait");
 }

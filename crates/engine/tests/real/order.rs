@@ -115,7 +115,7 @@ fn sixteen_concurrent_appenders_get_unique_contiguous_offsets() {
     assert_eq!(client.watermarks_blocking(P).expect("it is open").appended(), next);
     engine.close_blocking().expect("nothing is wrong");
 
-    // Scan the files directly, as the inspector does.
+    // Scan the segment files directly, without the engine.
     let dir = crate::support::partition_dir(&dir, P);
     let mut stored = acks.iter();
     for log in crate::support::file_names(&dir, ".log") {

@@ -65,8 +65,8 @@ fn a_second_process_is_kept_out_until_the_first_is_gone() {
     engine.close_blocking().expect("nothing is wrong");
 }
 
-/// A child process of the host inherits none of the engine's descriptors, so it does not keep the
-/// directory locked after the engine is closed.
+/// A child process of the embedding application inherits none of the engine's descriptors, so it
+/// does not keep the directory locked after the engine is closed.
 #[test]
 fn a_child_process_inherits_no_engine_descriptors() {
     let dir = fresh_dir("inherited");
@@ -75,7 +75,8 @@ fn a_child_process_inherits_no_engine_descriptors() {
     let mut command = Command::new("sh");
     command.args(["-c", "echo; read line"]).stdin(Stdio::piped()).stdout(Stdio::piped());
     let mut program = KillOnDrop(command.spawn().expect("it can be started"));
-    // `spawn` may return before the kernel has closed the close-on-exec descriptors.
+    // Wait for the child's first output, because `spawn` may return before the kernel has closed
+    // the close-on-exec descriptors.
     let output = BufReader::new(program.0.stdout.take().expect("it is piped"));
     output.lines().next().expect("it runs").expect("it can be read");
     let numbers = std::fs::read_dir(format!("/proc/{}/fd", program.0.id())).expect("it runs");

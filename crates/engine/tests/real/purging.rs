@@ -28,7 +28,8 @@ fn is_partition_gone(error: &PollError) -> bool {
         || matches!(error, PollError::Storage(storage::PollError::Closed))
 }
 
-/// Appends batches that are tagged with the current round. Returns the number that were stored.
+/// Appends batches that are tagged with `round`, which is incremented after each purge. Returns the
+/// number that were stored.
 fn produce(client: &Client, round: &AtomicU64, end: &AtomicBool) -> u64 {
     let mut stored = 0;
     while !end.load(Ordering::Relaxed) {
@@ -42,8 +43,9 @@ fn produce(client: &Client, round: &AtomicU64, end: &AtomicBool) -> u64 {
     stored
 }
 
-/// Reads the log from the start repeatedly. Checks that batches are intact, in order, and not older
-/// than the last round that ended before the poll.
+/// Reads the log from the start repeatedly, and checks that batches are intact and in order.
+/// `round` is incremented after each purge, so a batch with a tag below `round - 1` has survived a
+/// purge, and fails the test.
 fn consume(
     client: &Client,
     round: &AtomicU64,
@@ -93,7 +95,8 @@ fn polls_never_return_batches_from_before_a_purge() {
         for (wait, served) in [0, 0, 3_600].map(Duration::from_secs).into_iter().zip(served) {
             scope.spawn(move || consume(client, round, end, wait, served));
         }
-        // The rounds run in a thread, so that the other threads are also stopped after a failure.
+        // The purge loop runs in its own thread, so that this thread can still stop the producer
+        // and the readers if an assertion in the loop fails.
         let rounds = scope.spawn(move || {
             for _ in 0..campaign_size(6, 20) {
                 let progress = || {
@@ -108,8 +111,9 @@ fn polls_never_return_batches_from_before_a_purge() {
                 let stored = client.store_offset(P, CONSUMER, 0, Ack::Durable).wait();
                 assert!(stored.is_ok(), "{stored:?}");
                 client.catalog().purge_topic(0, 0).wait().expect("it is there");
-                // All earlier batches are gone now. One log may still hold batches of two rounds,
-                // because the producer may have read the round number before this increment.
+                // The purge has removed all earlier batches. The new log may still receive batches
+                // that are tagged with the old value of `round`, because the producer may have read
+                // it before this increment.
                 round.fetch_add(1, Ordering::SeqCst);
                 let left = client.offset(P, CONSUMER).wait().expect("it is known");
                 assert_eq!(left, None, "what was stored goes with the messages");

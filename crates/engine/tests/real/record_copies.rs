@@ -7,8 +7,8 @@ use crate::support::{
     P, batch, batches, builder, fresh_dir, open_with_topic, reopen_clean, small_limits,
 };
 
-/// Returns the number of leases, the bytes that they pin, and the number of views that were copied
-/// instead of leased.
+/// Returns the number of leases, the buffer bytes that they keep alive, and how often reply data
+/// was copied instead of leased.
 fn lease_stats(client: &Client) -> (usize, usize, u64) {
     let memory = client.totals_blocking().expect("it is open").memory[0];
     (memory.leases, memory.lease_bytes, memory.copied)
@@ -66,7 +66,7 @@ fn copying_records_releases_their_leases_and_keeps_the_bytes() {
     let of_files = assert_copy_releases_leases(&client, &sent);
     assert!(client.totals_blocking().expect("it is open").shards[0].counts.disk_reads > 0);
     engine.close_blocking().expect("nothing is wrong");
-    // The shard and its buffers are gone.
+    // The copies stay readable although closing the engine has freed the shard's buffers.
     assert!(concatenated_bytes(&of_memory) == sent && batches(&of_memory) == stored);
     assert!(concatenated_bytes(&of_files) == sent && batches(&of_files) == stored);
 }

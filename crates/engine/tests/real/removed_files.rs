@@ -145,8 +145,8 @@ fn an_unrepairable_partition_is_reported_and_can_be_purged_or_deleted() {
     }
 }
 
-/// Removing the manifest makes the engine treat the segments as adopted from another server, so it
-/// cannot assume that their timestamps increase.
+/// The test also removes the manifest. The engine then treats the segments as written by another
+/// server, so its search by timestamp cannot assume that their timestamps increase.
 #[test]
 fn a_poll_by_timestamp_reports_the_first_of_two_emptied_segments_as_corrupt() {
     let dir = fresh_dir("emptied_segments");
@@ -277,7 +277,8 @@ fn reopening_a_partition_does_not_replace_a_removed_log_with_an_empty_one() {
     let (data, away) = (dir.join("data"), dir.join("away"));
     let (_engine, client) = open_with_topic(&data, 1, TopicConfig::default());
     let sent = [append(&client, P, 0)];
-    // A write beyond the limit on file sizes poisons the partition. The catalog must be idle by then.
+    // Poison the partition with a write beyond `RLIMIT_FSIZE`. That limit applies to the whole
+    // process, so first wait, by creating a stream, until the catalog has finished its own writes.
     client.catalog().create_stream("barrier").wait().unwrap();
     let limit = getrlimit(Resource::Fsize);
     setrlimit(Resource::Fsize, Rlimit { current: Some(16 << 10), ..limit }).unwrap();

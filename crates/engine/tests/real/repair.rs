@@ -86,7 +86,8 @@ fn a_due_scrub_starts_by_itself_and_resumes_after_a_restart() {
     assert_eq!(scrubber.scrub_now().unwrap().bytes, bytes);
 }
 
-/// A repair source that reports each read, and blocks it until the catalog differs from `before`.
+/// A repair source that signals each read, and blocks it until the catalog differs from
+/// `initial_catalog_export`.
 struct BlockingRepairSource {
     reads: mpsc::Sender<()>,
     catalog: Catalog,

@@ -74,7 +74,8 @@ fn requests_keep_their_order_across_a_truncation() {
     assert_eq!((bounds.visible, bounds.end, bounds.last_timestamp), (2, 2, 2_000));
     assert_eq!(after.wait().unwrap().base_offset, 2);
     shown.wait().unwrap();
-    // The long poll either returns no messages or continues in the new log. It never fails.
+    // The long poll that began before the truncation returns either nothing or the batch that was
+    // appended after it. It never fails.
     assert!(batches(&tailing.wait().unwrap()).iter().all(|batch| *batch == stamped_batch(1, 2)));
     assert!(
         poll_all(&client, P, 0, 1)

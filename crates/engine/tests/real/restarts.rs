@@ -272,8 +272,8 @@ fn a_missing_catalog_is_reported_and_not_recreated() {
     engine.close_blocking().expect("nothing is wrong");
 }
 
-/// The clock record states that timestamps up to an hour from now may have been used. None of them
-/// may be reused.
+/// The `clock` file stores an upper bound on the timestamps that may have been assigned. The test
+/// sets it to an hour from now, and new timestamps must not be below it.
 #[test]
 fn after_a_crash_timestamps_start_at_the_recorded_upper_bound() {
     let dir = fresh_dir("clock_ceiling");
@@ -295,8 +295,8 @@ fn after_a_crash_timestamps_start_at_the_recorded_upper_bound() {
     engine.close_blocking().expect("nothing is wrong");
 }
 
-/// The log has timestamps in the future, and the clock record is lost. Appends continue with later
-/// timestamps instead of waiting for the system clock.
+/// The log has timestamps in the future, and the `clock` file, which stores their upper bound, is
+/// lost. Appends continue with later timestamps instead of waiting for the system clock.
 #[test]
 fn timestamps_keep_increasing_after_stored_timestamps_in_the_future() {
     let dir = fresh_dir("future_stamps");
@@ -315,7 +315,8 @@ fn timestamps_keep_increasing_after_stored_timestamps_in_the_future() {
     assert!(later.appended.base_timestamp > ahead.appended.base_timestamp, "the clock was lost");
     engine.close_blocking().expect("nothing is wrong");
 
-    // Adopt the log without a clock record, catalog or manifest.
+    // Timestamps also keep increasing if a new topic takes over the segment, with no `clock` file,
+    // catalog or manifest left.
     for file in ["catalog.redb", "streams/0/topics/0/partitions/0/manifest"] {
         fs::remove_file(dir.join(file)).expect("it is there");
     }

@@ -62,7 +62,8 @@ fn an_unpolled_send_does_not_block_another_client() {
     let [mut producer, mut other] = [(); 2].map(|()| engine.client().producer(P));
     let mut parked =
         Box::pin(async move { producer.send(batch(0, 1, 9), Ack::Written).await?.await });
-    // On the shard, the first append cannot complete before the send is polled.
+    // Run on the partition's shard, where `first` cannot complete before `parked` is polled. So
+    // `parked` finds the only in-flight slot taken and has to wait.
     let started = engine.run_on_shard(P.owner(2), |shard| async move {
         let first = shard.append(P, batch(0, 1, 9), Ack::Written);
         assert!(poll_once(&mut parked).await.is_none());

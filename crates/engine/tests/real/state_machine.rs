@@ -38,8 +38,9 @@ fn replicas_of_a_catalog_agree_on_every_kind_of_change() {
     create_topic(&leader, TopicConfig::default());
     let both = [&leader, &follower];
     both.iter().for_each(|node| node.catalog().import(leader.catalog().export()).wait().unwrap());
-    // After a restart, incarnations that the follower generated itself would be later than the
-    // leader's.
+    // Restart the follower, so that any incarnation that it generated itself would be higher than
+    // the leader's. The final comparison then detects a follower that does not use the leader's
+    // incarnations.
     engine.close_blocking().unwrap();
     let (engine, follower) = open(builder(&dir, 1).strict_directories(true));
     follower.catalog().import(follower.catalog().export()).wait().unwrap();

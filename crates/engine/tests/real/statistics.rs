@@ -51,7 +51,8 @@ fn appends_and_polls_are_counted_exactly_and_all_timed_at_a_low_rate() {
     assert_eq!(now.polled_bytes, records.len() as u64);
     assert!((1..=7).contains(&now.syncs) && (1..=7).contains(&now.writes), "{now:?}");
     assert!(now.bytes_written >= bytes && now.bytes_written.is_multiple_of(4096), "{now:?}");
-    // Each batch but the first begins in a block that was written before.
+    // Each batch but the first begins in a partly filled block, whose earlier bytes must be written
+    // again. `bytes_carried` counts those bytes.
     assert!(now.bytes_carried > 0 && now.bytes_carried < 7 * 4096, "{now:?}");
     assert_eq!((now.disk_reads, now.disk_read_bytes, now.corrupt_reads), (0, 0, 0));
     assert_eq!((now.faults, now.sealed_segments, now.dropped_segments), (0, 0, 0));

@@ -139,7 +139,7 @@ pub(crate) struct SentBatch {
     pub(crate) appended: Appended,
 }
 
-/// Polls from `offset` to the end, in steps of at most `step` bytes.
+/// Polls from `offset` to the end of the log, and returns the bytes of each batch.
 pub(crate) fn poll_all(client: &Client, id: PartitionId, offset: u64, step: usize) -> Vec<Vec<u8>> {
     let (mut stored, mut next) = (Vec::new(), offset);
     loop {
@@ -201,8 +201,8 @@ pub(crate) fn partition_dir(dir: &Path, id: PartitionId) -> PathBuf {
     dir.join(format!("streams/{stream}/topics/{topic}/partitions/{partition}"))
 }
 
-/// Waits until the trash of `dir` has at most `left` entries. The engine must be open, because it
-/// empties the trash in the background.
+/// Waits until the trash of `dir` has at most `max_entries` entries. The engine must be open,
+/// because it empties the trash in the background.
 #[track_caller]
 pub(crate) fn until_trash_has(dir: &Path, left: usize) {
     let trash = dir.join("trash");
@@ -217,7 +217,7 @@ pub(crate) fn until_segments(dir: &Path, id: PartitionId, accept: impl Fn(usize)
     until("a number of segments", logs, |logs| accept(logs.len()));
 }
 
-/// Waits until `panics` tasks have panicked and no request, task or lease is left.
+/// Waits until `expected_panics` tasks have panicked and no request, task or lease is left.
 #[track_caller]
 pub(crate) fn until_idle(client: &Client, panics: u64) -> EngineStats {
     let is_idle = |stats: &Result<EngineStats, ControlError>| match stats {
@@ -237,8 +237,9 @@ pub(crate) fn until_idle(client: &Client, panics: u64) -> EngineStats {
 
 /// Waits until a retention pass of the only shard has finished with every topic of stream 0.
 ///
-/// A pass visits partitions in the order of their ids. This function adds a last partition that
-/// exceeds its size limit and has an unread message. Only a retention pass reports that state.
+/// A pass visits partitions in the order of their ids, so this function adds a sentinel partition
+/// with the highest id. The sentinel exceeds its size limit, but an unread message blocks its
+/// retention. Its statistics show that as `retention_hold` only once a pass has reached it.
 #[track_caller]
 pub(crate) fn until_retention_has_run(client: &Client) {
     let last =

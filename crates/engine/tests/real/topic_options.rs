@@ -16,8 +16,8 @@ use crate::support::{
     until_segments,
 };
 
-/// A partition of the topic without the option under test. `WITH_OPTION` belongs to the topic that
-/// sets it.
+/// A partition of the topic without the option under test. `PARTITION_WITH_OPTION` belongs to the
+/// topic that sets it.
 const BASELINE: PartitionId = P;
 const WITH_OPTION: PartitionId = PartitionId::new(0, 1, 0);
 
@@ -148,8 +148,8 @@ fn written_offset(client: &Client, id: PartitionId) -> u64 {
     client.watermarks_blocking(id).expect("it is open").written()
 }
 
-/// An append that needs no write acknowledgement stays buffered until one of three thresholds is
-/// reached.
+/// An append with `Ack::Appended` stays buffered until the threshold for the message count, the
+/// bytes or the delay is reached.
 fn check_flush_thresholds() {
     for (name, other) in [
         ("messages", TopicConfig { messages_required_to_save: 10, ..base_config() }),
@@ -230,8 +230,8 @@ fn allocated_bytes(dir: &Path) -> u64 {
 /// idle partition uses almost no space.
 #[test]
 fn disk_usage_is_bounded_per_segment_and_tiny_for_idle_partitions() {
-    // Run in a child process: this test needs more descriptors than the other tests' glommio shards
-    // may have left.
+    // Run in a child process: this test needs many descriptors, and the glommio shards of other
+    // tests may have used up too many in this process.
     let name = "topic_options::disk_usage_is_bounded_per_segment_and_tiny_for_idle_partitions";
     let Some(_) = crate::support::rerun_in_child(name, &[]) else { return };
     for enforce_fsync in [false, true] {
@@ -263,7 +263,7 @@ fn disk_usage_is_bounded_per_segment_and_tiny_for_idle_partitions() {
             for partition in [0, 1, 50, 99] {
                 let taken =
                     allocated_bytes(&partition_dir(&dir, PartitionId { partition, ..WITH_OPTION }));
-                // Only the manifest's two slots use space.
+                // Only the manifest, which consists of two 4 KiB slots, uses space.
                 assert!(taken <= 8_192, "{name}: {taken} bytes of an idle partition");
             }
             engine.close_blocking().expect("nothing is wrong");

@@ -30,8 +30,8 @@ fn partitions_on_a_frozen_file_system_do_not_block_other_partitions() {
     create_topic(&client, small_segments());
     let send =
         |number| client.append(PartitionId::new(0, 0, number), batch(0, 1, 100), Ack::Written);
-    // Write to half of the partitions first. They will then hang in a write, and the others in an
-    // allocation.
+    // Write to half of the partitions before the freeze, so that their segments have space
+    // allocated. After it, these hang in a write, and the others while allocating space.
     (0..FROZEN_PARTITIONS / 2).for_each(|number| _ = send(number).wait().unwrap());
     fsfreeze("--freeze", &disk);
     let hung: Vec<_> = (0..FROZEN_PARTITIONS).map(send).collect();

@@ -159,7 +159,7 @@ fn a_segment_may_outgrow_the_free_space_of_xfs() {
     assert!(left.f_bavail * left.f_frsize < 8 << 20, "{} blocks are free", left.f_bavail);
 }
 
-/// Another program takes every free block before each step.
+/// Before each operation, a filler file takes every free block, as another program might.
 #[test]
 fn operations_that_free_space_work_on_a_completely_full_disk() {
     for (kind, mib) in [("ext4", 32), ("xfs", 320)] {
@@ -170,7 +170,8 @@ fn operations_that_free_space_work_on_a_completely_full_disk() {
             TopicConfig { partitions: 3, segment_bytes: 1 << 20, ..TopicConfig::default() };
         let (engine, client) = open_with_topic(&disk.join("data"), 1, config);
         let catalog = client.catalog();
-        // This creates the trash, so that later directories can be moved there.
+        // This purge creates `trash/` while there is still space, so that later deletions can move
+        // directories into it.
         catalog.purge_topic(0, 0).wait().unwrap();
         (0..120).for_each(|tag| drop(append(&client, tag, Ack::Written).unwrap()));
         let consumer = ConsumerKey { kind: ConsumerKind::Consumer, id: 1 };

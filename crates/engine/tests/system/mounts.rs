@@ -81,8 +81,9 @@ fn a_read_only_directory_is_served_and_takes_changes_when_it_is_writable_again()
     assert_eq!(client.poll_blocking(P, Poll::first()).unwrap().messages(), 2);
 }
 
-/// The manifest refuses writes during the appends, so the stored durable mark is before every
-/// batch. With the journal on, the second partition has no directory.
+/// The manifest file is made unwritable during the appends, so the stored durable mark stays before
+/// every batch. With the journal on, the second partition has no directory, because directories are
+/// then created on first use.
 #[test]
 fn data_on_an_aborted_ext4_can_still_be_polled_and_backed_up() {
     for (journal, enforce_fsync) in [(false, false), (false, true), (true, false), (true, true)] {

@@ -62,8 +62,8 @@ fn open_filled(disk: &TestDisk, partitions: u32) -> (Engine, Client) {
     (engine, client)
 }
 
-/// Polls the first messages of `P` from disk. Returns the leased records and a copy of their
-/// batches.
+/// Polls the first messages of `PARTITION` from disk. Returns the leased records and a copy of
+/// their batches.
 fn lease_first_records(client: &Client) -> (Records, Vec<Vec<u8>>) {
     let records = client.poll_blocking(P, Poll::first().max_bytes(600_000)).expect("it is there");
     let bytes = batches(&records);

@@ -13,7 +13,8 @@ use crate::support::{
     P, SentBatch, assert_same_batches, batch, builder, create_topic, fresh_dir, poll_all,
 };
 
-/// Enough appends for the automatic selection to complete a trial of all sync methods.
+/// If no sync method is configured, the engine measures each one to choose among them. This many
+/// appends are enough to complete those measurements.
 const APPENDS: u64 = 400;
 const ONE_FLUSH_EACH: Range<u64> = APPENDS..APPENDS * 5 / 4;
 const AT_LEAST_ONE_FLUSH_EACH: Range<u64> = APPENDS..u64::MAX;

@@ -88,7 +88,8 @@ impl Trace {
                     TracedCall::Write { inode: hex("ino"), blocks, has_dsync: has_flag("DSYNC") };
                 transfer_by_thread.insert(thread, write);
             } else if line.contains("iomap_iter") {
-                // Only this event distinguishes a blocking write from a read.
+                // For blocking I/O, `iomap_dio_rw_begin` looks the same for reads and writes. Only
+                // the `WRITE` flag of the following `iomap_iter` event tells them apart.
                 calls.extend(transfer_by_thread.remove(thread).filter(|_| has_flag("WRITE")));
             } else if line.contains("iomap_dio_complete")
                 && has_flag("DSYNC")
@@ -121,8 +122,9 @@ fn check_dsync_rule(calls: &[TracedCall], runtime: Runtime) -> usize {
                 if *has_dsync && blocks.clone().all(|block| synced.contains(&block)) {
                     has_overwritten = true;
                 } else {
-                    // glommio sets the flag on its descriptor, so every write has it. For glommio,
-                    // check only that no acknowledgement relies on it.
+                    // glommio opens the file with `O_DSYNC`, so even its writes to new blocks have
+                    // that flag. For glommio, check only that such a write is followed by an
+                    // fdatasync before it is acknowledged.
                     assert!(!has_dsync || runtime == Runtime::Glommio, "new blocks: {recent:?}");
                     unsynced.extend(blocks);
                 }
@@ -172,8 +174,9 @@ fn check_runtime(runtime: Runtime) {
         engine.close_blocking().unwrap();
         let fast = check_dsync_rule(&trace.take(), runtime);
         if matches!(method, Some(SyncMethod::Dsync | SyncMethod::Thread)) {
-            // The journal's pre-zeroed area begins 32 blocks after its first write, so the first
-            // appends need an fdatasync.
+            // An append can skip the fdatasync only if it overwrites blocks that were zeroed and
+            // synced in advance. In the journal, these begin 32 blocks after the first write, so
+            // expect only some of the appends to skip it.
             assert!(fast >= SMALL_APPENDS / 3, "only {fast} appends took the fast path");
         }
     }

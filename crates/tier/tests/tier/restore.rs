@@ -39,7 +39,8 @@ fn a_restored_node_continues_each_log_and_the_former_owner_is_fenced() {
     let manifest = || block_on(fixture.store.get(&format!("{incarnation}/manifest"))).unwrap().0;
     let offsets = || RemoteManifest::decode(&manifest(), incarnation).unwrap().offsets;
     until("published", offsets, |offsets| offsets.len() == 2);
-    // A published catalog may contain the file but not yet the group, so wait for both.
+    // The bucket's catalog also carries the `users` file. An uploaded version may contain that file
+    // but not yet the group `billing`, so wait for both.
     let is_whole = |catalog: &Bytes| {
         catalog.ends_with(b"alice") && catalog.windows(7).any(|name| name == b"billing")
     };

@@ -16,7 +16,8 @@ use futures_lite::future::block_on;
 
 use crate::support::{Fixture, endpoint};
 
-/// Returns a fixture whose store has had its first conditional write.
+/// Returns a fixture whose store has had its first conditional write. Until then, a local directory
+/// store refuses other writes, because it may be an empty mount point.
 fn claimed_store() -> Fixture {
     let fixture = Fixture::new();
     block_on(fixture.store.put_if("first", "x".into(), None)).unwrap();

@@ -138,7 +138,7 @@ pub(crate) fn append(client: &Client, id: PartitionId, offsets: Range<u64>, writ
     }
 }
 
-/// Asserts that `offsets` hold the payloads of `writer`, and returns their timestamps.
+/// Asserts that `offsets` hold the payloads of `writer_id`, and returns their timestamps.
 pub(crate) fn assert_messages(
     client: &Client,
     id: PartitionId,

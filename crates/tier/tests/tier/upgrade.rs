@@ -27,8 +27,9 @@ fn extract(archive: &str, bucket: &str) -> (Fixture, Tier) {
     (fixture, tier)
 }
 
-/// Checks the contents of the directory `name`. Returns whether the engine treats it as an
-/// unconfirmed copy.
+/// Checks the contents of the data directory `name`. Returns whether it is provisional: the engine
+/// has detected that the directory was copied, and no operator has confirmed it as the bucket's
+/// owner.
 fn check_contents(fixture: &Fixture, name: &str, tier: Tier, messages: u64) -> bool {
     let (_engine, client) = open_with_client(fixture.builder(name).tier(tier));
     until_published(&client);

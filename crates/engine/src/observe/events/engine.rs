@@ -69,8 +69,8 @@ impl Events {
             "the wall clock jumped; retention ignores a forward jump for 30 s");
     }
 
-    /// Warns if the clock record is more than a minute ahead. A lead of a few seconds is normal
-    /// after a crash.
+    /// Warns if the stored upper bound on timestamps, in the file at `path`, is more than a minute
+    /// ahead of the wall clock. A lead of a few seconds is normal after a crash.
     pub(crate) fn clock_record_ahead(&self, path: &Path, by_us: u64) {
         if by_us > 60_000_000 {
             emit!(self, "clock_record_ahead", "corelog::clock", WARN,

@@ -1,4 +1,5 @@
-//! The bucket's catalog and the owner record are repaired, but only by the bucket's owner.
+//! The bucket's catalog and the local `tier-owner` file, which records the ownership of the bucket,
+//! are repaired, but only by the data directory that owns the bucket.
 
 use std::fs;
 
@@ -95,8 +96,8 @@ fn a_lost_damaged_or_older_owner_record_is_restored() {
     }
 }
 
-/// This situation also arises in a cluster, whose members have the same partitions under different
-/// prefixes.
+/// A node is pointed at the bucket prefix of another node that has the same partitions. This can
+/// happen in a cluster, whose members store the same partitions under different prefixes.
 #[test]
 fn the_owner_of_another_prefix_with_the_same_partitions_is_fenced() {
     let (fixture, other) = (Fixture::with_evicted_segments(), Fixture::new());

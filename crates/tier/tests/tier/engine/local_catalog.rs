@@ -66,7 +66,8 @@ fn a_discard_marker_does_not_cover_a_later_loss_of_the_catalog() {
     let fixture = Fixture::with_evicted_segments();
     let marker = fixture.path("data/tier-discard");
     lose_catalog_and_streams(&fixture);
-    // In the first round the catalog is missing. In the second it is newer than the marker.
+    // The marker file must be ignored in both iterations: in the first the local catalog is
+    // missing, and in the second the recreated catalog is newer than the marker.
     for _ in 0..2 {
         fs::File::create(&marker).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
         assert_outdated(&fixture);
@@ -214,7 +215,8 @@ fn a_copy_deletes_nothing_until_it_is_confirmed() {
     let (engine, client) = fixture.open("copy");
     client.catalog().delete_stream("shop").wait().unwrap();
     until_published(&client);
-    // Any deletion that the first publication caused is done before a second publication.
+    // Force a second catalog upload as a barrier: if the first one caused objects to be deleted,
+    // that is finished before the second.
     client.catalog().create_stream("more").wait().unwrap();
     until_published(&client);
     engine.close_blocking().unwrap();
@@ -235,7 +237,8 @@ fn a_copy_deletes_nothing_until_it_is_confirmed() {
     assert!(!tier_status(&client).is_provisional);
 }
 
-/// An older release does not update `catalog.tier`, the local copy of the bucket's catalog.
+/// `catalog.tier` is the local copy of the bucket's catalog. It can be stale, because older
+/// releases change the local catalog without updating it.
 #[test]
 fn a_rebuild_keeps_a_catalog_that_is_newer_than_the_cached_bucket_catalog() {
     let fixture = Fixture::with_evicted_segments();

@@ -1,4 +1,5 @@
-//! The cost of listing and accepting losses, and which losses an operator's decision covers.
+//! Tests of listing lost data and of an operator accepting its loss: how many store reads they
+//! need, and which losses an acceptance applies to.
 
 use std::fs;
 use std::ops::Range;
@@ -24,7 +25,8 @@ use crate::support::{
     Fixture, P, append, create_orders, open_with_client, until_evicted, until_published,
 };
 
-/// A store that counts range reads, and completes them only while `gate` has a permit.
+/// A store that counts range reads, and completes them only while `range_read_permits` has a
+/// permit.
 #[derive(Debug)]
 struct CountingStore {
     store: Store,
@@ -106,7 +108,6 @@ fn accepting_several_losses_of_a_partition_reads_no_more_than_listing_them() {
     assert_eq!(find_losses(&client, true).unwrap(), []);
 }
 
-/// The key of the one log in the bucket.
 fn log_key(fixture: &Fixture) -> String {
     fixture
         .objects(fixture.incarnations()[0])

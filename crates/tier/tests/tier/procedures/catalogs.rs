@@ -1,4 +1,5 @@
-//! A take-over merges the catalogs and the embedder's files.
+//! When a data directory takes over a bucket, the local catalog is merged with the bucket's. So are
+//! the files that the application keeps in the bucket, such as `users`.
 
 use std::fs;
 use std::sync::{Once, mpsc};
@@ -139,7 +140,8 @@ fn two_different_topics_with_one_id_are_reported_as_diverged() {
     assert_eq!(fixture.objects(theirs).len(), 3);
     assert!(try_take_over(&fixture, "backup").unwrap().placeholder_streams.is_empty());
 
-    // Apply the remedy that the broker prints for unlisted objects.
+    // The objects of the bucket's conflicting topic are in no catalog any more. Recover them as the
+    // broker advises: copy them to an empty prefix and restore from there.
     let mut empty = Fixture::new();
     let prefix = empty.path("prefix");
     fs::create_dir_all(prefix.join(theirs.to_string())).unwrap();
@@ -258,8 +260,9 @@ fn a_replicated_directory_takes_over_only_if_it_has_nothing_to_adopt() {
     assert!(matches!(take_over_error(&fixture, "member"), TakeOverError::OutdatedMember));
 }
 
-/// The order matters, because a take-over ignores the deletions of a catalog that is still marked
-/// as unconfirmed.
+/// A copied data directory marks the bucket's catalog as unconfirmed until an operator confirms the
+/// copy as the owner. A take-over ignores the deletions in such a catalog and expects their objects
+/// to exist, so the mark must be removed before any object is deleted.
 #[test]
 fn a_copy_publishes_its_confirmation_before_it_deletes_objects() {
     let fixture = Fixture::with_evicted_segments();

@@ -1,4 +1,5 @@
-//! Outdated directories and one-off commands delete nothing from the bucket.
+//! Outdated data directories, and offline commands that open the engine with tiering paused, delete
+//! nothing from the bucket.
 
 use std::time::Duration;
 

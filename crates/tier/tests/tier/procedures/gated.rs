@@ -11,8 +11,8 @@ use corelog_tier::{ObjectStore, Store, StoreError};
 
 use crate::support::Fixture;
 
-/// Returns a tier whose store calls `gate` with each request's key and whether it is a write.
-/// `gate` returns either a delay for the reply or an error.
+/// Returns a tier whose store calls `fault_hook` with each request's key and whether it is a write.
+/// The hook returns either a delay for the reply or an error.
 pub(super) fn gated_tier(
     fixture: &Fixture,
     gate: impl Fn(&str, bool) -> Result<Duration, StoreError> + Send + Sync + 'static,

@@ -1,4 +1,5 @@
-//! A hand-over succeeds only if a later restore would recover all data.
+//! A hand-over uploads all of a node's data, so that another node can restore it from the bucket.
+//! It succeeds only if that restore would recover everything.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,5 @@
-//! A take-over compares and joins the logs.
+//! When a data directory takes over a bucket, each partition's local log is compared with the
+//! bucket's log, and the two are merged.
 
 use std::fs;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -114,8 +115,9 @@ fn diverged_logs_are_refused_and_resolved_by_a_restore_or_keep_local() {
     let after = bucket_checksums(&fixture);
     assert!(after.contains_key(kept) && before.keys().all(|key| after.contains_key(key)));
 
-    // The restored directory now holds the other branch of the log. It has no local segment, but it
-    // can still take the bucket back.
+    // The directory `new` was restored before `backup` replaced the bucket's log from offset 6 on,
+    // so its log diverges from the bucket's. Although all of its messages are only in the bucket,
+    // it can still take the bucket back.
     assert_eq!(divergence_offsets(take_over_error(&fixture, "new")), (6, 14, 10));
     take_over_keeping_local(&fixture, "new");
     upload_all(&fixture, "new");

@@ -1,5 +1,6 @@
-//! Operator procedures on a bucket: take-overs, hand-overs, read-only restores (drills) and
-//! restores without a catalog.
+//! Operator procedures on a bucket. A take-over makes an existing data directory the bucket's
+//! owner. A hand-over uploads all of the owner's data. A restore creates a data directory from the
+//! bucket, optionally without writing to the bucket (a drill).
 
 mod catalogs;
 mod damage;
@@ -45,8 +46,8 @@ fn run_offline(fixture: &Fixture, name: &str, work: impl FnOnce(&Client)) {
     engine.close_blocking().unwrap();
 }
 
-/// Hides the owner record, which marks `name` as a backup, while `work` runs. The backup then
-/// accepts appends, as it would under an earlier release.
+/// Hides the `tier-owner` file, which marks the directory `name` as a backup, while `work` runs.
+/// The backup then accepts appends, as it would under an earlier release.
 fn without_owner_record<T>(fixture: &Fixture, name: &str, work: impl FnOnce() -> T) -> T {
     let (record, hidden) = (fixture.path(name).join("tier-owner"), fixture.path("hidden"));
     std::fs::rename(&record, &hidden).unwrap();
@@ -97,8 +98,8 @@ fn take_over_keeping_local(fixture: &Fixture, name: &str) -> TakenOver {
     corelog::tier::take_over(fixture.path(name), &tier(fixture), OnDivergence::KeepLocal).unwrap()
 }
 
-/// Uploads all data of `name`, which proves that no partition is stuck. Then restores the bucket to
-/// the directory `proof` and opens that.
+/// Uploads all data of the directory `name`, which shows that every partition can still upload.
+/// Then restores the bucket to the directory `proof` and opens that.
 fn upload_and_restore(fixture: &Fixture, name: &str) -> (Engine, Client) {
     upload_all(fixture, name);
     restore_read_only(fixture.path("proof"), &tier(fixture)).unwrap();

@@ -72,7 +72,8 @@ fn the_grace_period_of_a_deleted_topic_passes_while_the_engine_is_stopped() {
     let incarnation = fixture.incarnations()[0];
     let open =
         |grace| open_with_client(fixture.builder("old").tier(fixture.tier().delete_after(grace)));
-    // Publish twice, because objects that are due are deleted between the two publications.
+    // Each new stream causes a catalog upload. Wait for two, because objects whose grace period has
+    // ended are deleted after the first and before the second.
     let run = |grace, streams: [&str; 2]| {
         let (_engine, client) = open(grace);
         for name in streams {
