@@ -39,15 +39,16 @@ pub(super) struct Cursor<P: Platform> {
     /// Where the scan began, and how many index entries it has rejected.
     pub(super) scan_start: ReadPosition,
     pub(super) rejected_entries: u32,
-    /// The position of the next batch, or where the scan stopped. Earlier verifications at this
-    /// position are trusted, unless it comes from the index.
+    /// The position of the next batch, or where the scan stopped. If the position comes from the
+    /// index, which may be wrong, the batch there is verified even if the window lists it as
+    /// verified.
     pub(super) at: ReadPosition,
     window: Option<Rc<Window<BytesOf<P>>>>,
     work_since_yield: u64,
     /// The length of the batch that ended the scan because it exceeds `ReadDemand::batch_max`.
     pub(super) oversized_batch_len: Option<u64>,
-    /// Whether the poll already holds batches. If so, it ends at damage instead of waiting for a
-    /// buffer to confirm the damage.
+    /// If the poll already holds batches, it returns them when it meets damage, instead of waiting
+    /// for a buffer to confirm the damage with a second read.
     pub(super) has_served: bool,
 }
 
@@ -110,9 +111,10 @@ impl<P: Platform> Cursor<P> {
     /// Releases the window if it has been read to its end, or if the batch `is_last` in its
     /// segment.
     ///
-    /// The window is also evicted from the cache if no other reader is close behind, and the `run`
-    /// of sequentially read bytes exceeds this reader's share of the cache. The device fills a few
-    /// reused buffers faster than many different ones, and other readers' data stays cached.
+    /// `run` is the number of bytes that this reader has read sequentially. If that exceeds its
+    /// share of the cache, and no other reader will soon need the window, the window is also
+    /// evicted. This keeps other readers' data cached, and the device fills a few reused buffers
+    /// faster than many different ones.
     pub(super) fn release_consumed_window(&self, run: u64, is_last: bool) {
         let SegmentSource { view, segment, .. } = &self.source;
         let cache = view.shared.limits().cache_bytes as u64;
@@ -177,7 +179,9 @@ impl<P: Platform> Cursor<P> {
                 }
                 Err(why) => why,
             };
-            // A second read must confirm the damage. At an index entry, the caller steps back instead.
+            // Drop the window, so that a second read from disk confirms the damage. At an index
+            // entry the entry itself may be wrong, so the caller retries from an earlier entry
+            // instead.
             self.source.view.instance.remove_window(self.source.segment, &window);
             (self.window, need) = (None, left.min(BATCH_HEADER_LEN as u64));
             if std::mem::replace(&mut is_retry, true) || self.is_at_index_entry() || self.has_served
@@ -198,8 +202,8 @@ impl<P: Platform> Cursor<P> {
         {
             return Ok(Rc::clone(window));
         }
-        // Release the old window before waiting for the next one, because `HeldBuffers` would not
-        // account for it.
+        // Release the old window before waiting for the next one. Otherwise the poll would wait
+        // while holding a buffer that `HeldBuffers` does not count.
         let is_urgent = self.window.is_some();
         if let Some(left) = self.window.take() {
             self.source.view.instance.touch_window(

@@ -23,8 +23,8 @@ pub(super) const ONE_BATCH: ReadDemand = ReadDemand {
     batch_max: u64::MAX,
 };
 
-/// A search skips up to this many unreadable blocks one at a time. It gives up after the same
-/// number of longer reads have failed too.
+/// The search for the next intact batch skips up to this many unreadable blocks one at a time. It
+/// then takes longer steps, and gives up once the same number of those have failed too.
 const UNREADABLE_MAX: usize = 64;
 
 /// Returns the poll's error for the fault that stopped `cursor`, including the offset at which
@@ -60,8 +60,8 @@ pub(super) fn poll_error<P: Platform>(
         }
         ReadFault::Damage(Damage { at: position, why, .. }) => {
             let error = PollError::Corrupt { segment, position, resume_offset, why };
-            // For a replica's hole, the partition updates this counter instead, because only it
-            // knows which holes are expected.
+            // If a replica is missing data, the partition updates `corrupt_reads` instead. Only the
+            // partition knows whether the data is still being copied from other replicas.
             if !(error.is_hole() && view.shared.has_replicas()) {
                 view.counters.add(|c| &c.corrupt_reads, 1);
             }

@@ -16,8 +16,8 @@ use crate::error::PollError;
 use crate::resources::windows::IDLE_TICKS;
 use crate::resources::{BytesOf, HeldBuffers};
 
-/// The minimum and maximum number of bytes to verify ahead of a poll. Fewer are not worthwhile, and
-/// more would delay other tasks.
+/// The minimum and maximum number of bytes to verify in advance for a reader's next poll. Fewer are
+/// not worthwhile, and more would delay other tasks.
 const VERIFY_AHEAD_BYTES_MIN_MAX: [u64; 2] = [64 << 10, 2 << 20];
 
 /// Serves at least one batch from `segment`, which holds the selection's next offset, or returns an
@@ -67,9 +67,10 @@ pub(super) async fn serve<P: Platform>(
             false if next > batch.header.base_offset => Some((batch.header.base_offset, begin)),
             false => resume_at,
         };
-        // A sealed file ends with its last batch, not at a known length. The test is `>=` because a
-        // stray file may begin inside a batch, and the result must not depend on where the poll
-        // began.
+        // The length of a sealed segment's data is not known, so its last batch is recognised by
+        // reaching `after`, the next segment's first offset. The comparison is `>=` because a stray
+        // segment file may be named after an offset inside a batch. With `==`, the result would
+        // then depend on where the poll began.
         let is_last = after.is_some() && batch.header.end_offset() >= after;
         if is_finished {
             cursor.release_consumed_window(reader.sequential_bytes, is_last);
@@ -95,8 +96,9 @@ pub(super) async fn serve<P: Platform>(
                 sequential_bytes: reader.recent_bytes,
                 ..want
             });
-            // Verifying ahead only helps a single reader. With several, the shard serves one while
-            // another consumes.
+            // Verifying the next poll's batches in advance uses the shard's idle time while a
+            // single reader processes its reply. With several readers, the shard spends that time
+            // serving the others.
             let served = reader.sequential_bytes - run_before;
             if view.shared.sequential_readers() == 1
                 && view.config.verify_reads

@@ -113,7 +113,8 @@ impl TimeIndex {
         let sample = TimeSample { highest_before: self.highest, position, offset };
         let step = self.step;
         match self.samples.last_mut() {
-            // Damage may hide a match, so a lookup of the next batch starts where the damage does.
+            // Add no sample directly after damage. The damaged range may have held the matching
+            // batch, so a lookup must start at the damage and report it.
             _ if self.ends_in_damage => {}
             // Among positions with the same running maximum, keep the last, which saves the most
             // reading.
@@ -139,7 +140,7 @@ impl TimeIndex {
     }
 
     /// Returns the position from which to scan for `time`. No earlier batch is at or after `time`,
-    /// and the first match, if there is one, is within about one step.
+    /// and the first match, if there is one, is within about one sample interval.
     pub(super) fn scan_start(&self, time: u64) -> Option<ReadPosition> {
         let older = self.samples.partition_point(|sample| sample.highest_before < Some(time));
         let TimeSample { position, offset, .. } = *self.samples.get(older.checked_sub(1)?)?;
@@ -214,7 +215,8 @@ async fn scan_timestamps<P: Platform>(
                     times.record_timestamp(found.header.base_timestamp);
                     at.position = walker.position();
                     at.offset = found.header.end_offset().unwrap_or(u64::MAX);
-                    // A sealed file ends with its last batch, whatever its length.
+                    // This batch reaches the next segment's first offset, so it is the last one,
+                    // even if the file has more bytes.
                     if Some(at.offset) == after {
                         return Ok(times);
                     }

@@ -27,16 +27,18 @@ pub(crate) struct ReaderHint {
     pub(crate) base_offset: u64,
     /// Bytes that the reader has read in sequence.
     pub(crate) sequential_bytes: u64,
-    /// Like `sequential_bytes`, but halved at every tick: roughly the bytes that the reader reads
-    /// in one to two seconds.
+    /// Like `sequential_bytes`, but halved at every tick of the shard's coarse read clock: roughly
+    /// the bytes that the reader reads in one to two seconds.
     pub(crate) recent_bytes: u64,
     /// The length of the last batch that the reader has read.
     pub(crate) batch_bytes: u64,
-    /// The shard's read tick at the reader's last poll.
+    /// The value of the shard's coarse read clock at the reader's last poll.
     pub(crate) tick: u64,
-    /// Whether the reader is included in the shard's count of readers for that tick.
+    /// Whether the reader is included in the shard's count of sequential readers for
+    /// `last_poll_tick`.
     pub(crate) is_counted: bool,
-    /// The next entries of the segment's index, if the shard cannot keep every reader's index.
+    /// A copy of the index entries that follow `position`. It is kept only if the shard cannot
+    /// cache the whole segment index for every reader.
     pub(crate) index: Option<Rc<SparseIndex>>,
 }
 

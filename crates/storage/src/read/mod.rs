@@ -218,7 +218,8 @@ pub(crate) async fn poll<P: Platform>(
     let (mut held, mut served) = (view.shared.track_held_buffers(), Served::FromMemory);
     while !selection.is_done() {
         let step = match current_source(view, selection.next(), end) {
-            // Batches after the backlog may no longer be in the tail buffer.
+            // The source is chosen again after each step, because the batches that follow the
+            // backlog may no longer be in the tail buffer.
             PollSource::Memory | PollSource::Backlog if serve_memory(view, &mut selection, end) => {
                 Ok(())
             }
@@ -313,8 +314,9 @@ async fn local_offset_at_time<P: Platform>(
     };
     let ours = start.max(view.foreign.end());
     let found = own_offset_at_time(view, time, ours, end).await?;
-    // Damage at the end of the foreign batches may hide an earlier match. That matters only if this
-    // server's first batch matched, or none did.
+    // Damage at the end of a segment's foreign batches (those that another server timestamped) may
+    // hide an earlier match. That matters only if the search above matched the very first batch
+    // that this server timestamped, or no batch at all.
     let damaged_ends = if found <= ours || found >= end { &damaged_ends[..] } else { &[] };
     fail_if_hole_precedes(
         time::find_in_segments(view, damaged_ends, time)

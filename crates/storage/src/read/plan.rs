@@ -102,8 +102,8 @@ pub(crate) struct ReadDemand {
 pub(crate) struct WindowLimits {
     /// The normal size of a window in bytes, in whole blocks.
     size: u64,
-    /// The size in bytes up to which a window may grow to hold one index step, such as one long
-    /// batch.
+    /// The size in bytes up to which a window may grow in order to reach the next index entry, for
+    /// example across one long batch.
     extended_size: u64,
     /// How many bytes to read ahead of the reader's position.
     read_ahead_bytes: u64,
@@ -155,9 +155,10 @@ impl ReadDemand {
         let read_ahead_bytes =
             self.bytes.saturating_add(self.skip_bytes).max(self.sequential_bytes).min(ahead_max);
         let size = size.min(window_max.next_power_of_two()).max(BLOCK as u64);
-        // Entries further apart than a window usually mean one long batch, which must be read whole
-        // anyway. But if the configured step is that long, only a reader that consumes a whole step
-        // should read one at once.
+        // Index entries that are further apart than a window usually enclose one long batch. That
+        // must be read whole anyway, so the window may grow. But the configured index interval,
+        // `step`, may itself exceed a window. Then the window grows only for a reader that has
+        // already read that much in sequence.
         let extended_size =
             if step <= size.max(self.sequential_bytes) { (2 * ahead_max).max(size) } else { size };
         WindowLimits {
@@ -199,7 +200,8 @@ pub(crate) fn window(
     } else if let Some(first) = first.filter(|first| fits(*first, window_limits.extended_size)) {
         WindowBounds { from: position, to: first, ends_at_batch: true }
     } else {
-        // A batch as long as the window is not block-aligned, so allow one more block on each side.
+        // A batch as long as the window may begin and end inside a block, so allow one more block
+        // on each side.
         let slack = if window_limits.batches_fit { 0 } else { 2 * BLOCK as u64 };
         let to = (base + window_limits.size + slack).min(end);
         WindowBounds { from: position, to, ends_at_batch: false }

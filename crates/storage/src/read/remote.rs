@@ -272,7 +272,8 @@ impl<'a, P: Platform> SegmentReader<'a, P> {
             let segment = self.object.segment;
             let listed = self.remote.manifest.borrow().holding(segment.base).copied();
             if segment.end > 0 && listed.is_some_and(|now| now != segment) {
-                // The segment was uploaded again, so the partition repeats the poll.
+                // A new upload has replaced the segment's object. `Fetching` makes the partition
+                // repeat the poll, which then reads the new object.
                 return Err(PollError::Fetching);
             }
             let arrival = match attempt() {

@@ -328,8 +328,8 @@ impl<P: Platform> SegmentSource<P> {
     }
 }
 
-/// Returns the cache stage for a window in use. Only a sequential reader is expected to read its
-/// window again.
+/// Returns the stage, which determines the order of cache eviction, for a window in use. Only a
+/// sequential reader is expected to read its window again.
 fn cache_stage(demand: &ReadDemand) -> WindowStage {
     if demand.sequential_bytes > 0 { WindowStage::Current } else { WindowStage::Consumed }
 }

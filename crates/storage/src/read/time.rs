@@ -1,8 +1,8 @@
 //! Finds the first batch at or after a given time.
 //!
-//! Foreign batches, which another server has timestamped, come first: see `foreign`. This server's
-//! timestamps ascend, so a binary search over each segment's first batch finds the segment. The
-//! index narrows the range, and the rest is scanned and verified.
+//! Foreign batches, which another server has timestamped, come first: see `foreign_timestamps`.
+//! This server's timestamps ascend, so a binary search over each segment's first batch finds the
+//! segment. The index narrows the range, and the rest is scanned and verified.
 //!
 //! Damage outside the scanned range is ignored. Damage inside it may hide the requested batch, so
 //! the poll fails with an error that has the offset after the damage.
@@ -83,8 +83,9 @@ pub(super) async fn find_in_own_batches<P: Platform>(
     start: u64,
 ) -> Result<Option<u64>, PollError> {
     let mut segments: Vec<u64> = view.segments.borrow().first_offsets().collect();
-    // The last foreign batches may share a segment with this server's first batches. That segment
-    // begins before `time`.
+    // Skip the segments that hold only batches timestamped by another server. The last segment with
+    // such batches stays, because this server's first batches may follow in it. No foreign batch
+    // matched, so that segment begins before `time`.
     let foreign = segments.partition_point(|segment| *segment < view.foreign.end());
     segments.drain(..foreign.saturating_sub(1));
     // The batch is in the last segment that is known to begin before `time`, or is the first batch
@@ -184,7 +185,8 @@ async fn scan_for_time<P: Platform>(
                 cursor.step_back()
             }
             Ok(Some(batch)) if batch.base_timestamp >= time => return Ok(Some(batch.base_offset)),
-            // A sealed file ends with its last batch, whatever its length.
+            // Continue, unless this batch reaches the next segment's first offset. It is then the
+            // last one, even if the file has more bytes.
             Ok(Some(batch)) if after.is_none() || batch.end_offset() != after => {}
             Ok(_) => return Ok(None),
         }

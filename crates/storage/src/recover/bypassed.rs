@@ -22,8 +22,9 @@ fn first_synced_gap(journaled: &[BacklogEntry], mut next: u64) -> Option<Range<u
     None
 }
 
-/// Whether the log ends in valid batches that begin in the same journal gap as the damage. If so,
-/// leaving the damage in place neither hides a journaled batch nor keeps a torn write.
+/// Whether the damage and the first of the log's trailing valid batches are in the same range of
+/// offsets that bypassed the journal. That range was synced, so leaving the damage in place neither
+/// hides a journaled batch nor keeps a torn write.
 pub(super) fn proves_sync(journaled: &[BacklogEntry], walked: &TailWalk) -> bool {
     let (stop, tail) = (walked.end.next_offset, walked.valid_tail());
     let gap = first_synced_gap(journaled, stop).filter(|gap| gap.start == stop);

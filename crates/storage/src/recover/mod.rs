@@ -3,7 +3,7 @@
 //! | module | role |
 //! | --- | --- |
 //! | `survey` | reads the directory, the manifests and the log's tail; changes nothing |
-//! | `plan` | turns the findings into steps, using the decision `table`; performs no I/O |
+//! | `plan` | turns the findings into steps, using `decision_table`; performs no I/O |
 //! | `execute` | runs the steps; makes no decisions |
 //!
 //! Each round first makes the directory's state durable and completes interrupted operations. It
@@ -49,7 +49,8 @@ pub(crate) struct OpenedLog<P: Platform> {
     /// The first offset of each segment, ascending. The last segment is the active one.
     pub(crate) segments: Vec<u64>,
     pub(crate) end: Mark,
-    /// The active segment's index and locked file. The file can be `None` only if `fault` is set.
+    /// The active segment's index. The next field is that segment's locked file, which can be
+    /// `None` only if `read_only_cause` is set.
     pub(crate) index: SparseIndex,
     pub(crate) file: Option<Rc<FileOf<P>>>,
     /// The bytes of the active segment from its last block boundary to its end.
@@ -58,7 +59,7 @@ pub(crate) struct OpenedLog<P: Platform> {
     pub(crate) records: DirRecords,
     /// The error that makes the partition refuse appends.
     pub(crate) fault: Option<IoError>,
-    /// The end of the durable data, if that is before `end`. Set only if `fault` is.
+    /// The end of the durable data, if that is before `end`. Set only if `read_only_cause` is.
     pub(crate) unsynced_from: Option<Mark>,
 }
 
@@ -75,7 +76,8 @@ impl<P: Platform> OpenedLog<P> {
 }
 
 /// Recovers or creates the log. `journaled` lists the partition's batches in the journal. If the
-/// partition was closed after a fault, `synced` is the point up to which its segments were durable.
+/// partition was closed after a fault, `synced_end` is the point up to which its segments were
+/// durable.
 pub(crate) async fn open<P: Platform>(
     shared: &Shared<P>,
     location: &Place,
@@ -106,8 +108,8 @@ pub(crate) async fn open<P: Platform>(
         }
         if round == 0 {
             report.earlier_damage.extend(&survey.records.damaged);
-            // Skip journaled batches whose offsets were issued again. For a replica, the cluster
-            // decides that instead.
+            // Skip journaled batches whose offsets the log has since assigned to other messages. On
+            // a replica, replication decides which batches to keep instead.
             if !context.is_replica
                 && let Some(first) = Box::pin(survey.first_superseded(&reader, &context)).await?
             {
@@ -192,7 +194,8 @@ async fn run_round<P: Platform>(
     if !is_read_only {
         executor.run(steps).await?;
     } else if outcome.bounds.mark.next_offset < published_end {
-        // Polls would mistake the end of the local files for the end of the log.
+        // The bucket has offsets beyond the local files, and a read-only file system cannot record
+        // that. Polls would mistake the end of the local files for the end of the log.
         return Err(needs_write().into());
     }
     executor.report.cut_bytes += outcome.truncated_bytes;

@@ -61,7 +61,6 @@ pub(super) enum Step {
     /// after a failed sync. The file's name shows which offsets are in use, so the replacement is
     /// atomic.
     RecreateSegment(u64),
-    /// Closes the active segment.
     CloseActive,
     SyncSegment(u64),
     /// Rewrites the batches in place, sets their file to the given length, and syncs it.

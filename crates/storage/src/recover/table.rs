@@ -40,8 +40,8 @@ pub(crate) enum StopPosition {
 pub(crate) enum DurabilityProof {
     #[default]
     None,
-    /// A gap in the journal or a closed segment proves that the bytes were synced, and the log ends
-    /// in valid batches.
+    /// The log ends in valid batches, and the bytes are known to be synced: either they bypassed
+    /// the journal and later batches were journaled, or their segment was closed.
     Synced,
     /// The journal holds these bytes and all later ones.
     Journaled,

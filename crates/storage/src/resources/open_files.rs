@@ -17,31 +17,31 @@ use std::rc::{Rc, Weak};
 use crate::signal::Promise;
 
 /// A shard's permits for write handles. A partition that is being opened gets a permit at once,
-/// even above the limit, and other partitions are then parked to compensate.
+/// even above the limit, and other partitions' idle handles are then closed to compensate.
 pub(crate) struct ActiveFiles {
     limit: usize,
     /// The number of permits in use.
     issued: Cell<usize>,
-    /// How many of the issued permits belong to partitions that are being parked.
+    /// How many of the issued permits belong to handles that are being closed.
     parking_count: Cell<usize>,
     holders: RefCell<VecDeque<Weak<dyn HandleHolder>>>,
     permit_waiters: RefCell<VecDeque<Promise<HandlePermit>>>,
-    /// Tasks that wait for any partition to finish parking, and do not need its permit.
+    /// Tasks that wait for any idle handle to be closed, and do not need its permit.
     park_waiters: RefCell<VecDeque<Promise<()>>>,
-    /// Whether a task is already scheduled to look for partitions to park.
+    /// Whether a task is already scheduled to look for idle handles to close.
     is_scan_scheduled: Cell<bool>,
 }
 
 /// A partition that holds a write handle.
 pub(crate) trait HandleHolder {
-    /// Starts parking the partition, if that is possible now.
+    /// Starts closing the partition's write handle, if it is idle.
     fn park(self: Rc<Self>) -> ParkResult;
 }
 
-/// The result of an attempt to park a partition.
+/// The result of an attempt to close a partition's idle write handle.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ParkResult {
-    /// Parking has started. The permit is returned when it completes.
+    /// The handle is being closed. The permit is returned when that completes.
     Started,
     /// The handle is busy or was used since the last attempt. It will be tried again.
     Busy,
@@ -101,25 +101,26 @@ impl ActiveFiles {
         }
     }
 
-    /// Registers `holder`, which has just opened a handle, as a candidate for parking.
+    /// Registers `holder`, which has just opened a handle, so that the handle can be closed when it
+    /// is idle.
     pub(crate) fn register_holder(&self, holder: Weak<dyn HandleHolder>) {
         self.holders.borrow_mut().push_back(holder);
     }
 
-    /// Whether more partitions need to be parked than are being parked. Every partition checks this
-    /// after each step, so that a partition is found as soon as it becomes idle.
+    /// Whether more handles need to be closed than are being closed. Every partition checks this
+    /// whenever it has made progress, so that a handle is closed as soon as it becomes idle.
     pub(crate) fn needs_parking(&self) -> bool {
         let over = self.issued.get().saturating_sub(self.limit);
         self.permit_waiters.borrow().len() + over > self.parking_count.get()
     }
 
-    /// Parks idle partitions until enough are being parked or none is idle.
+    /// Starts closing idle handles until enough are being closed or none is idle.
     pub(crate) fn park_surplus(&self) {
         while self.needs_parking() && self.park_next() {}
     }
 
-    /// Parks one idle partition regardless of the limit, and waits until its handle is closed.
-    /// Returns false if none is idle.
+    /// Closes one idle handle regardless of the limit, and waits until it is closed. Returns false
+    /// if none is idle.
     pub(crate) async fn park_one(self: &Rc<Self>) -> bool {
         let (promise, reply) = Promise::new();
         self.park_waiters.borrow_mut().push_back(promise);
@@ -128,13 +129,13 @@ impl ActiveFiles {
             drop(mine);
             return false;
         }
-        // Wait until the partition is parked, not for its permit. Permits are not passed on while
-        // more than the limit are in use.
+        // Wait until the handle is closed, not for its permit. Permits are not passed on while more
+        // than the limit are in use.
         reply.await;
         true
     }
 
-    /// Returns true if the caller must schedule a scan for partitions to park, and false if one is
+    /// Returns true if the caller must schedule a scan for idle handles, and false if one is
     /// already scheduled.
     pub(crate) fn try_schedule_scan(&self) -> bool {
         !self.is_scan_scheduled.replace(true)
@@ -146,12 +147,13 @@ impl ActiveFiles {
         self.park_surplus();
     }
 
-    /// Starts parking the next idle holder. It makes up to two passes, because the first skips
-    /// recently used handles.
+    /// Makes up to two passes over the holders, because the first skips recently used handles.
+    /// Returns false if none is idle.
     fn park_next(&self) -> bool {
         let holders = self.holders.borrow().len();
         for _ in 0..2 * holders {
-            // No borrow is held during `park`, because parking may re-enter this type.
+            // No borrow is held while the holder closes its handle, because that may re-enter this
+            // type.
             let next = self.holders.borrow_mut().pop_front();
             let Some(next) = next else { return false };
             let Some(holder) = next.upgrade() else { continue };
@@ -166,7 +168,7 @@ impl ActiveFiles {
 }
 
 impl HandlePermit {
-    /// Marks the permit's partition as being parked.
+    /// Marks the permit's handle as being closed.
     pub(crate) fn parking(mut self) -> HandlePermit {
         self.parking = true;
         self.active_files.parking_count.set(self.active_files.parking_count.get() + 1);

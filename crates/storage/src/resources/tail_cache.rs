@@ -28,8 +28,8 @@ impl BatchLocation {
     }
 }
 
-/// A buffer that was submitted for writing. `bytes` begins at file position `buffer_start`, and
-/// `from..end` is the range that it added to the file.
+/// A buffer that was submitted for writing. `bytes` begins at `buffer_file_position`, and
+/// `new_data_start..new_data_end` is the range that it added to the file.
 pub(crate) struct Chunk<S> {
     pub(crate) bytes: S,
     pub(crate) buffer_start: u64,
@@ -68,8 +68,8 @@ pub(crate) struct TailCache<S> {
     /// The sequence number of the first chunk. Numbers are never reset.
     first_chunk_number: u64,
     batches: VecDeque<BatchLocation>,
-    /// The first file position that is in memory: the first chunk's `from` or, without chunks, the
-    /// start of the unsubmitted bytes.
+    /// The first file position that is in memory: the first chunk's `new_data_start` or, without
+    /// chunks, the start of the bytes that are not yet submitted for writing.
     first_position: u64,
 }
 
@@ -158,7 +158,8 @@ impl<S: SharedBytes> TailCache<S> {
         while self.batches.front().is_some_and(|batch| batch.position < self.first_position) {
             self.batches.pop_front();
         }
-        // The cache's budget bounds the chunks, so the capacity of the lists must shrink with them.
+        // The cache's budget does not count the lists' own memory, so release their spare capacity
+        // along with the chunks.
         shrink(&mut self.chunks);
         shrink(&mut self.batches);
     }

@@ -25,7 +25,7 @@ pub(crate) struct WindowBounds {
 ///
 /// | name | position |
 /// | --- | --- |
-/// | `start` | the start of the buffer, which is the block that contains `from` |
+/// | `buffer_file_position` | the start of the buffer, which is the block that contains `from` |
 /// | `from` | where a batch is expected to begin |
 /// | `to` | where the next window begins |
 /// | `written_end` | the written end of the file when the read was planned; later bytes are never served |

@@ -261,8 +261,8 @@ impl<P: Platform> Tier<P> {
         object: SegmentObject,
     ) -> Result<Option<Vec<IndexEntry>>, StoreError> {
         let (len, stored) = (object.segment.bytes, self.stored_index(object).await?);
-        // In earlier releases, the index of a damaged segment could end at the damage. Rebuild it
-        // if the rest of the segment is too long for one range.
+        // In an object uploaded by an earlier release, the index of a damaged segment may end at
+        // the damage. Rebuild it if the rest of the segment is too long to fetch at once.
         let last = stored.as_ref().map(|index| index.last().map_or(0, |entry| entry.position));
         if last.is_some_and(|last| !object.segment.is_damaged || len <= last + BATCH_BYTES_MAX) {
             return Ok(stored);

@@ -98,8 +98,8 @@ pub(crate) fn merge(
             return Err(segment.base);
         }
     }
-    // Recovery may reopen a sealed segment for appends if the local manifest has lost a slot. Such
-    // a segment must be uploaded again.
+    // If one of the local manifest's two slots is damaged, recovery may start from an older durable
+    // mark and reopen a sealed segment for appends. Such a segment must be uploaded again.
     while merged.pop_if(|last| last.end > local.active_base || local.extends_beyond(last)).is_some()
     {
     }

@@ -4,13 +4,13 @@
 //! | file | role |
 //! | --- | --- |
 //! | `owner`, `takeover` | write ownership: the bucket's catalog, and the claims made by a restore |
-//! | `permit` | permission to delete |
+//! | `deletion_permit` | permission to delete |
 //! | `schedule` | scheduling of the partitions' background work |
-//! | `space` | sealing and eviction when disk space is low |
+//! | `disk_pressure` | sealing and eviction when disk space is low |
 //! | `upload` | the upload of one segment, which is verified while it is read |
-//! | `merge` | checking that the bucket's manifest matches the local log |
-//! | `read_back`, `salvage` | downloads of whole objects, to verify them or to rebuild a manifest |
-//! | `remote` | a partition's list of uploaded segments; `dir::copy` reads its local copy |
+//! | `manifest_merge` | checking that the bucket's manifest matches the local log |
+//! | `read_back`, `manifest_rebuild` | downloads of whole objects, to verify them or to rebuild a manifest |
+//! | `remote` | a partition's list of uploaded segments; `dir::manifest_copy` reads its local copy |
 //! | `cache`, `fetch` | verified ranges for polls |
 //!
 //! The order of a partition's steps is described in `partition/publish`.

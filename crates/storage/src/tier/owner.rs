@@ -106,8 +106,9 @@ impl Ownership {
         self.pressure.report(free_bytes, disk_bytes, now_us);
     }
 
-    /// Whether there is evidence that the directory is outdated, in which case every partition must
-    /// be compared with the bucket. False for a restored backup, which has its own `Condition`.
+    /// Whether there is evidence that the data directory is outdated, in which case every partition
+    /// must be compared with the bucket. False for a restored backup, which is handled separately
+    /// as `Condition::RestoredBackup`.
     pub(crate) fn is_stale(&self) -> bool {
         let is_replaced = self.is_fenced() || self.restrictions.is_superseded();
         (is_replaced || self.lags_bucket.load(Ordering::Acquire)) && !self.restrictions.is_backup()
@@ -218,8 +219,9 @@ impl Bucket {
                 return Ok((Some(catalog), version));
             }
             Some(Ok(catalog)) if catalog.generation < held => {
-                // The catalog is an outdated one from a previous owner only if this directory has
-                // written a manifest since.
+                // This directory does not own the catalog, but has held a later generation. The
+                // catalog may be replaced as outdated only if the newest manifest is more recent
+                // than it, and not from a later generation than this directory held.
                 let newest = self.newest_generation(partitions).await?;
                 if newest <= Some(catalog.generation) || newest > Some(held) {
                     return Err(self.ownership.fence());
@@ -228,8 +230,8 @@ impl Bucket {
                 return Ok((None, version));
             }
             Some(Ok(_)) => return Err(self.ownership.fence()),
-            // If a new directory claimed this bucket, a restore would no longer find the other
-            // partitions' segments.
+            // The bucket holds segments of partitions that this new data directory does not have.
+            // If it wrote its own catalog, a restore would no longer find them.
             Some(Err(ObjectError::Damaged(_)))
                 if !self.owner.is_claimed
                     && !is_forced
@@ -425,8 +427,8 @@ impl Bucket {
     }
 
     /// Replaces a manifest with a tombstone, unless a later owner wrote it. The inner `Result` is
-    /// the outcome of the write. The tombstone is never deleted, because some stores accept an
-    /// If-Match on a missing key.
+    /// the outcome of the write. The tombstone is never deleted: some stores accept an If-Match
+    /// write to a missing key, so a former owner could then recreate the manifest.
     async fn mark_ended(&self, incarnation: u64) -> Result<Result<Version, StoreError>, TierError> {
         let ((writer, version), generation) =
             (self.manifest_generation(incarnation).await?, self.last_held_generation);

@@ -96,7 +96,8 @@ pub(crate) struct DeletionContext {
 pub(crate) enum DeletionDenial {
     /// The partition cannot change its files.
     Unusable(Condition),
-    /// The directory or the partition may have been superseded.
+    /// The data directory may no longer own the bucket, or the bucket may hold a later state of the
+    /// partition.
     NotCurrent,
     /// The deletion is postponed. This is not an error.
     Postponed,
@@ -140,14 +141,16 @@ impl DeletionPermit {
             DeletionReason::Retention { .. } => {
                 let may_retain = match conditions.verdict(Operation::Retain) {
                     Verdict::Proceed => true,
-                    // An unresponsive store must not keep the disk full.
+                    // Retention normally waits for the object store. On a full disk it proceeds, so
+                    // that an unresponsive store cannot keep the disk full.
                     Verdict::Wait(_) => context.is_disk_full,
                     Verdict::Fail(_) => false,
                 };
                 is_service && may_retain && !is_set(&restrictions.is_policy_unverified)
             }
-            // A one-off command may evict if the disk is full, because handing over the bucket
-            // needs space to seal the active segments.
+            // Normally only the running service evicts. A one-off command may too if the disk is
+            // full, because handing the bucket over to another owner needs space to seal the active
+            // segments.
             DeletionReason::Eviction => is_service || context.is_disk_full,
             DeletionReason::Garbage => is_service && !ownership.is_provisional(),
         };

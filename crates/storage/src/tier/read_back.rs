@@ -16,9 +16,9 @@ use super::{Tier, TierError, has_elapsed, upload};
 use crate::segment::audit::SegmentAudit;
 
 pub(super) const PIECE_BYTES: u64 = 1 << 20;
-/// The maximum number of pieces of one object that are downloaded concurrently.
+/// The maximum number of chunks of one object that are downloaded concurrently.
 pub(super) const PIECES_IN_FLIGHT_MAX: usize = 8;
-/// Concurrency grows only while pieces arrive within this time, so that a slow link stays usable
+/// Concurrency grows only while chunks arrive within this time, so that a slow link stays usable
 /// for polls.
 const FAST_PIECE_TIME: Duration = Duration::from_millis(500);
 

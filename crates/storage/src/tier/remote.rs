@@ -83,7 +83,8 @@ impl RemoteLog {
     }
 
     /// Whether a poll may report offsets of `segment` as lost from the bucket. If not, another copy
-    /// may exist, and the poll must wait. `is_contradicted` means that the bucket lists a different
+    /// may exist, and the poll must wait. If `manifest` may be outdated, this also requests that it
+    /// be compared with the bucket. `is_contradicted` means that the bucket lists a different
     /// object for the segment.
     pub(crate) fn confirms_loss(&self, segment: u64, is_contradicted: bool) -> bool {
         match self.manifest_trust.get() {
@@ -127,8 +128,9 @@ impl RemoteLog {
         }
     }
 
-    /// Returns the first offsets of the evicted segments in `range_at(offset)` that have a local
-    /// file. Such a segment has no object if its file was missing when its upload was due.
+    /// Returns the first offsets of the evicted segments in `segment_or_gap_offsets_at(offset)`
+    /// that have a local file. Such a segment has no object if its file was missing when its upload
+    /// was due.
     pub(crate) fn evicted_files_at(&self, offset: u64) -> Vec<u64> {
         let offsets = self.range_at(offset);
         self.evicted_with_file

@@ -64,15 +64,16 @@ pub async fn recorded_gaps(
 pub(crate) struct ObjectListing {
     incarnation: u64,
     objects: BTreeMap<String, u64>,
-    /// The segments listed in preserved manifests, which belong to former histories of the log.
+    /// The segments listed in preserved manifests. These are manifests that were set aside in the
+    /// bucket because they describe a former history of the log.
     preserved_segments: Vec<RemoteSegment>,
-    /// The highest generation of a preserved manifest that is damaged. Any object up to that
-    /// generation may belong to it.
+    /// The highest generation of a former history's manifest that is damaged. Its segments are
+    /// unknown, so any object up to that generation may belong to it.
     preserved_up_to_generation: Option<u64>,
     /// The offset and generation of each restore.
     restores: Vec<(u64, u64)>,
-    /// The offset below which the log was evicted. Below it, objects of any generation are
-    /// accepted, because a rebuilt manifest may have adopted them.
+    /// The offset below which the log was evicted. Below it, objects of any generation count as
+    /// part of the log, because an earlier rebuild of the manifest may have listed older uploads.
     pub(crate) evicted_end: u64,
 }
 
@@ -127,7 +128,8 @@ impl ObjectListing {
             .filter_map(|key| Some((&**key, parse_gap_file_name(key.split_once('/')?.1)?)))
     }
 
-    /// The log and index objects that no preserved manifest lists, ordered by first offset.
+    /// The log and index objects that do not belong to a former history of the log, ordered by
+    /// first offset.
     pub(crate) fn segment_objects(&self) -> impl Iterator<Item = (&str, RemoteSegment, FileKind)> {
         self.objects.iter().filter_map(|(key, &bytes)| {
             let (segment, kind) = RemoteSegment::of_key(key)?;

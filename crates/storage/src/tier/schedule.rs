@@ -27,7 +27,7 @@ pub(crate) enum TierJob {
     Local,
     /// Reads where the log ends in the bucket, before the first append.
     Probe,
-    /// Like `Probe`, but for a partition that already has a request waiting for the result.
+    /// Like `FetchLogEnd`, but for a partition that already has a request waiting for the result.
     UrgentProbe,
 }
 
@@ -78,8 +78,9 @@ impl<P: Platform> Tier<P> {
     pub(crate) fn queue_job(self: &Rc<Self>, job: TierJob, partition: Weak<dyn TieredPartition>) {
         let queue = &self.job_scheduler.queues[job as usize];
         queue.waiting.borrow_mut().push_back(partition);
-        // All shards share the store's connections. Limit ordinary probes, so that urgent probes
-        // and the claim of the bucket find a free one.
+        // All shards share the store's connections. Divide the workers for `FetchLogEnd` among the
+        // shards, so that connections stay free for urgent fetches and for claiming ownership of
+        // the bucket.
         let sharing =
             if job == TierJob::Probe { self.ownership.shards.load(Ordering::Relaxed) } else { 1 };
         if queue.workers.get() >= (WORKERS_PER_JOB / sharing).max(1) {

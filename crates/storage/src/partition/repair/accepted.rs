@@ -19,7 +19,8 @@ use crate::signal::run_with_deadline;
 const PEER_QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl<P: Platform> Repairer<P> {
-    /// Accepts the loss of `offsets`, durably. The bucket gets the record in the next round.
+    /// Durably records that the loss of `offsets` is accepted. The next upload round copies the
+    /// record to the bucket.
     pub(super) async fn record_gap(&self, offsets: Range<u64>) -> Result<(), LogError> {
         let _manifest_lock =
             self.log.checkpoints.lock_manifest().await.ok_or(AppendError::Closed)?;

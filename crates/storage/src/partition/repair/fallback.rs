@@ -20,8 +20,10 @@ const RECORD_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl<P: Platform> Repairer<P> {
     /// Reports the damage that a poll from offset `wanted` has found, and serves the poll from
-    /// another copy. A lookup by time, which has no offset, waits for the repair unless the bucket
-    /// has the batches.
+    /// another copy.
+    ///
+    /// For a lookup by time, `wanted` is `None` and nothing is served. The call then only waits for
+    /// a repair attempt, unless the bucket has the damaged batches.
     pub(crate) async fn poll_other_copy(
         self: &Rc<Self>,
         poll: (PollQuery, ReaderKind),
@@ -47,8 +49,8 @@ impl<P: Platform> Repairer<P> {
                 }
                 return None;
             }
-            // A replicator's read is not throttled here, because another fallback read may be
-            // waiting for it.
+            // A read for replication takes no permit, because a fallback read that holds one may be
+            // waiting for this read.
             let _permit = log
                 .shared
                 .acquire_source_poll_permits(usize::from(poll.1 != ReaderKind::Replicator))
@@ -79,7 +81,8 @@ impl<P: Platform> Repairer<P> {
                     None if may_be_listed => log.confirm_loss(),
                     None => log.check(Operation::ConfirmLoss),
                 };
-                // The bucket's manifest may still reveal a copy.
+                // `Fetching` means that the bucket's manifest is still being read. It may list a
+                // copy, so try again.
                 let Err(PollError::Fetching) = confirmed else { return confirmed.map(|()| None) };
                 clock.sleep(RETRY_PAUSE).await;
             }
@@ -87,7 +90,8 @@ impl<P: Platform> Repairer<P> {
         let rescue = run_with_deadline(clock.sleep(2 * FETCH_TIMEOUT), rescue);
         let rescued =
             run_with_deadline(log.status.wait_until_refused(Operation::LongRead), rescue).await;
-        // After a timeout not all sources were tried, so the damage must not be skipped.
+        // After a timeout, an untried source may still have the batches. `Fetching` makes the
+        // reader retry instead of skipping them as lost.
         rescued.ok_or(PollError::Closed)?.ok_or(PollError::Fetching)?
     }
 
@@ -135,7 +139,8 @@ impl<P: Platform> Repairer<P> {
             // A bucket that could not be read is no evidence that the messages are lost.
             Err(error) => Some(error),
         };
-        // The caller repeats the lookup on a repaired file.
+        // Wait for a repair attempt. If it succeeds, the caller repeats the lookup on the repaired
+        // file.
         let Some(segment) = self.log.segment_of(resume - 1) else { return Ok(None) };
         let deadline = self.log.shared.platform().clock().sleep(FETCH_TIMEOUT);
         let attempt = self.await_attempt(segment, Duration::ZERO);

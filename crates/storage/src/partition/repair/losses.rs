@@ -3,9 +3,10 @@
 //! An accepted loss is an empty `.gap` file. It deletes nothing: polls skip its offsets only while
 //! they are unreadable.
 //!
-//! Listing and accepting each read a damaged segment twice, to rule out a bad read, however many
-//! losses it has. If its file has changed since startup, it may have been put back, so the listing
-//! is repeated before a loss is accepted.
+//! Both listing and accepting losses read a damaged segment twice, to rule out a transient read
+//! error. The number of reads does not depend on the number of losses in the segment. A segment
+//! file that has changed since startup may have been restored by an operator, so its losses are
+//! listed again before any is accepted.
 
 use std::ops::Range;
 use std::rc::Rc;
@@ -105,7 +106,7 @@ impl<P: Platform> Repairer<P> {
         };
         let (wanted, reads_all) = (clip(wanted, start..end).collect(), query != LossQuery::Known);
         let mut search = LossSearch { wanted, reads_all, ..LossSearch::default() };
-        // This measures the sealed files, which reveals those that end early.
+        // Called for its side effect: it measures the sealed files, which reveals truncated ones.
         self.log.local_segments().await;
         self.find_losses(&mut search, end).await;
         let LossSearch { mut wanted, mut losses, damaged, .. } = search;
@@ -208,8 +209,8 @@ impl<P: Platform> Repairer<P> {
         let (tier, remote) = self.bucket()?;
         let manifest =
             found(tier.store.get_range(&manifest_key(self.log.location.incarnation), 0..1).await)?;
-        // Every replica's bucket has a manifest of that name, so for a replica its existence proves
-        // nothing.
+        // Every replica's bucket has a manifest under the same key. For a replica, finding one
+        // therefore does not prove that this is its own bucket.
         let is_ours =
             manifest.is_some() && (remote.is_manifest_current() || !self.log.shared.has_replicas());
         let why =
@@ -309,8 +310,8 @@ impl<P: Platform> Repairer<P> {
         }
         self.mark_returned(at, &mut search.losses[earlier..]).await?;
         self.withdraw_gaps(&audit).await?;
-        // The state `Unchecked` is kept, because it may concern the index, which an upload round
-        // repairs.
+        // Intact batches do not clear the state `Unchecked`: the suspected damage may be in the
+        // segment's index, which an upload round repairs.
         let is_reported =
             remote.suspect_segments.borrow().get(&segment.base) > Some(&DamageState::Unchecked);
         if is_reported && audit.lost_offsets(segment.base..segment.end).next().is_none() {
@@ -342,7 +343,8 @@ impl<P: Platform> Repairer<P> {
         Ok(())
     }
 
-    /// Adds the wanted parts of `lost` that are neither accepted nor in another copy.
+    /// Adds to `losses` the parts of `lost` that the search covers, unless their loss is already
+    /// accepted or another copy holds them.
     async fn collect_unrecoverable(
         self: &Rc<Self>,
         lost: Range<u64>,

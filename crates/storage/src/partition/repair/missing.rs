@@ -55,7 +55,7 @@ impl<P: Platform> Repairer<P> {
         *refusals.entry((offsets.start, offsets.end)).or_default() += 1;
     }
 
-    /// Returns how many of `offsets` are at or above the committed start.
+    /// Returns how many of `offsets` are at or above the log's committed start offset.
     pub(super) fn count_retained(&self, offsets: Range<u64>) -> u64 {
         offsets.end.saturating_sub(offsets.start.max(self.log.visible_start.get()))
     }

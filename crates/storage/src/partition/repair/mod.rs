@@ -47,10 +47,10 @@ pub(super) struct Repairer<P: Platform> {
     log: Rc<LogFiles<P>>,
     state: RefCell<RepairState>,
     pub(super) source: RefCell<Option<Arc<dyn RepairSource>>>,
-    /// The running verifications of segments that have a damage record. A close waits for them to
-    /// release their files.
+    /// The running verifications of segments that have a `.damaged` marker file. Closing the
+    /// partition waits for them to release their files.
     check_tasks: TaskTracker,
-    /// The tasks that update the records of damage.
+    /// The tasks that create and remove `.damaged` marker files.
     record_tasks: TaskTracker,
     /// Ends the pause before the next attempt.
     retry_now: Rc<Signal>,
@@ -118,8 +118,8 @@ impl<P: Platform> Repairer<P> {
         self.start();
     }
 
-    /// Resumes a repair that was waiting for the visible end, and starts a replica's scan for holes
-    /// once it has peers.
+    /// Resumes a repair that was waiting for its offsets to become visible to consumers. Also
+    /// starts a replica's one-time scan for missing segment data, as soon as the replica has peers.
     pub(super) fn start_replica_repairs(self: &Rc<Self>) {
         if self
             .state
@@ -147,8 +147,9 @@ impl<P: Platform> Repairer<P> {
         }
     }
 
-    /// Raises a replica's last timestamp, because its mark does not cover batches that have filled
-    /// a hole at the end of the log.
+    /// Raises a replica's last timestamp to that of its newest sealed segment. A repair may have
+    /// restored batches at the end of the log, which the timestamp stored with the durable mark
+    /// does not cover.
     fn update_last_timestamp(&self) {
         let (log, segments) = (&self.log, self.log.segments.borrow());
         if log.shared.has_replicas()
@@ -200,7 +201,7 @@ impl<P: Platform> Repairer<P> {
         let first = self.log.segments.borrow().first();
         let dropped = self.state.borrow_mut().reported.extract_if(..first, |_, _| true).count();
         if dropped > 0 && self.log.local_start() < first {
-            // The hole before the first file is still there.
+            // The offsets before the first segment file are still missing, so report them again.
             self.report_damage(self.log.local_start());
         }
         self.attempt_finished.raise();
@@ -218,7 +219,8 @@ impl<P: Platform> Repairer<P> {
         guard
     }
 
-    /// Records the known damage for the next run, and removes it from the shard's count.
+    /// Persists the known damage for the next startup, and removes this partition's segments from
+    /// the shard's count of damaged segments.
     pub(super) async fn close(&self) {
         self.check_tasks.wait_until_idle().await;
         self.record_damage().await;

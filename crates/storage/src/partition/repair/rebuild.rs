@@ -51,7 +51,8 @@ impl<P: Platform> Repairer<P> {
         // Try a fetch first, so that nothing is sealed or copied in vain. This also waits for the
         // bucket's segments to be known.
         match GapFetcher::new(self, lost.clone()).fetch(lost.start).await {
-            // Later missing files may have intact copies.
+            // The bucket's copy of this segment is damaged too. Continue anyway, because the
+            // missing segments after it may have intact copies.
             Err(Damaged)
                 if log.published_segment(lost.start).is_some_and(|same| same.end < offsets.end) => {
             }
@@ -229,8 +230,9 @@ impl<P: Platform> ReplacementWriter<'_, P> {
             }
             next = run.offsets.end;
         }
-        // In a replica's bucket, a damaged object may stand for a hole of any length, so its end
-        // cannot limit the file's size.
+        // Normally the new file ends where the published segment ends, and needs no size limit. In
+        // a replica's bucket, however, a damaged object may represent any number of missing
+        // offsets, so the size limit applies.
         let is_bounded = log
             .published_segment(next)
             .is_some_and(|same| !(same.is_damaged && self.repairer.has_peers()));

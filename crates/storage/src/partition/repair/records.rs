@@ -88,11 +88,12 @@ impl<P: Platform> Repairer<P> {
         Ok(lost.is_some())
     }
 
-    /// Whether a hole in `segment` is expected, and need not be reported: a replica has yet to try
-    /// its peers, and the repair reports any failure.
+    /// Whether missing data in `segment` is expected, because this replica has yet to fetch it from
+    /// its peers. The caller then need not warn, since the repair does so if it fails.
     pub(crate) fn is_refilling(&self, segment: u64) -> bool {
         let state = self.state.borrow();
-        // After a restart, the records are checked before the peers are known.
+        // After a restart, segments with a `.damaged` marker are verified before the peers are
+        // known, so `has_peers` alone is not enough.
         let is_expected = self.has_peers() || state.recorded_damage.contains(&segment);
         self.expects_repair(segment)
             || (self.log.shared.has_replicas() && !state.is_hole_scan_done && is_expected)
@@ -161,7 +162,7 @@ impl<P: Platform> Repairer<P> {
                 self.state.borrow_mut().recorded_damage.insert(*offset);
             }
             // A closing or poisoned partition no longer verifies segments, so it keeps their
-            // records.
+            // markers.
             for offset in recorded.difference(&needed).filter(|_| self.log.may_maintain()) {
                 self.log.dir.remove(&SegmentNote::Damaged.file_name(*offset)).await?;
                 self.state.borrow_mut().recorded_damage.remove(offset);

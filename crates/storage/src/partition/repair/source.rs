@@ -204,8 +204,9 @@ impl<'a, P: Platform> GapFetcher<'a, P> {
     }
 
     /// Checks that `source` has the same history as this log. Logs that agree on a batch agree on
-    /// all earlier ones, so the batch after the gap is proof. Failing that, the logs must agree on
-    /// the batch before the gap, and no fork may follow it.
+    /// all earlier ones, so it is enough that the batch after the gap matches. If that batch cannot
+    /// be compared, the batch before the gap must match, and this log's history must not have
+    /// forked between that batch and the end of the gap.
     async fn check_history(&self, source: &CopySource) -> Result<(), SourceError> {
         let mut agreed = 0;
         for neighbour in self.neighbours.unwrap_or_default().into_iter().flatten() {
@@ -214,8 +215,8 @@ impl<'a, P: Platform> GapFetcher<'a, P> {
                     agreed = offsets_of(&neighbour).end;
                     break;
                 }
-                // The bucket reports a missing object as `Unavailable` while its manifest is lost
-                // too.
+                // Not fatal: if the bucket's manifest is lost too, the bucket reports an object
+                // that is merely missing as `Unavailable`.
                 Err(SourceError::Unavailable(_)) if matches!(source, CopySource::Bucket) => {}
                 Err(error @ (SourceError::Diverged | SourceError::Unavailable(_))) => {
                     return Err(error);
@@ -223,8 +224,9 @@ impl<'a, P: Platform> GapFetcher<'a, P> {
                 Err(_) => {}
             }
         }
-        // The bucket's segments were checked against the forks when they were adopted, and
-        // replicas share one committed history.
+        // Only a source set by the application can be on another branch of a forked history. The
+        // bucket's segments were checked for that when its manifest was adopted, and replicas share
+        // one committed history.
         let follows = |fork: &Fork| (agreed..self.offsets.end).contains(&fork.offset);
         let is_forked = !self.log.shared.has_replicas()
             && matches!(source, CopySource::Peers(_))

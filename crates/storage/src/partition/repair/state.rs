@@ -7,11 +7,11 @@ use std::rc::Rc;
 use crate::repair_source::RepairError;
 use crate::repair_source::SourceError::{Behind, Unavailable};
 
-/// The number of failed attempts (about 4 s) before a warning. Other replicas may start, or learn
-/// of a commit, a little later.
+/// The number of failed attempts (about 4 s) before a warning. Early failures are normal, because
+/// other replicas may start, or learn of a commit, a little later than this one.
 const FAILURES_BEFORE_WARNING: u32 = 4;
-/// After this many consecutive refusals by all replicas, a batch counts as unobtainable. A single
-/// refusal may be due to a read that timed out.
+/// After this many consecutive attempts in which no replica had a batch, the batch counts as
+/// unobtainable. A single miss may be due to a read that timed out.
 const REFUSALS_MAX: u32 = 2;
 
 #[derive(Default)]
@@ -19,7 +19,7 @@ pub(super) struct RepairState {
     /// The segments reported as damaged, by first offset. A segment extends to the next existing
     /// file, so it includes missing files.
     pub(super) reported: BTreeMap<u64, DamageReport>,
-    /// The offsets that have a `.damaged` file, and whether a task is about to update these files.
+    /// The offsets that have a `.damaged` file.
     pub(super) recorded_damage: BTreeSet<u64>,
     pub(super) is_record_update_scheduled: bool,
     /// The damaged objects whose whole loss was accepted, by first offset.
@@ -86,7 +86,7 @@ impl RepairState {
         waiting.map_or(0, |it| it.missing.unwrap_or(messages).min(messages))
     }
 
-    /// Whether all sources have refused some segment, but not yet often enough for it to count as
+    /// Whether some segment's batches were found in no source, but not yet often enough to count as
     /// unobtainable.
     pub(super) fn has_unconfirmed_refusal(&self) -> bool {
         self.reported.values().any(|it| it.is_obtainable() && it.refusals > 0)
@@ -121,21 +121,21 @@ impl RepairState {
         new.map(|(segment, _)| *segment).or_else(|| self.unresolved().find(|it| *it >= from))
     }
 
-    /// Whether `segment` is still waiting for a repair attempt. If `is_final` is set, a postponed
-    /// attempt does not count.
+    /// Whether `segment` is still waiting for a repair attempt. If `ignores_postponed` is set, a
+    /// postponed attempt does not count.
     pub(super) fn awaits_attempt(&self, segment: u64, is_final: bool) -> bool {
         let awaits = |it: &DamageReport| !it.is_attempted || (is_final && it.is_postponed);
         self.is_running && self.reported.get(&segment).is_some_and(awaits)
     }
 
-    /// True during the first attempts to repair `segment`.
     pub(super) fn expects_repair(&self, segment: u64) -> bool {
         let is_early =
             |it: &DamageReport| it.count_guard.is_some() && it.failures <= FAILURES_BEFORE_WARNING;
         self.is_running && self.reported.get(&segment).is_some_and(is_early)
     }
 
-    /// Counts a failed attempt. True if it deserves a warning. `visible` is a replica's visible end.
+    /// Counts a failed attempt, and returns whether to warn about it. On a replica, `visible` is
+    /// the end of the offsets that consumers may read.
     pub(super) fn record_failure(
         &mut self,
         segment: u64,

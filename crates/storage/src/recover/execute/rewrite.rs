@@ -67,7 +67,8 @@ impl<'a, P: Platform> Rewriter<'a, P> {
             }
         }
         self.finish(len).await?;
-        // The file's length may not be durable either, and a sync covers it only if it has changed.
+        // The file's length may not be durable either, and a sync persists it only if it has
+        // changed since the last sync. So change it, and change it back.
         if unsynced.file_len == len {
             self.file.set_len(align_up(len) + BLOCK as u64).await?;
         }

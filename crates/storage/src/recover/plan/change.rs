@@ -25,8 +25,8 @@ use crate::recover::{OpenDamage, OpenReport};
 #[derive(Debug)]
 pub(crate) enum ClosedLogChange {
     Truncate(Mark),
-    /// Truncates the damaged segment at `kept`, if it has a file, and continues the log in a new
-    /// segment at offset `end`.
+    /// Truncates the damaged segment at `intact_end`, if it has a file, and continues the log in a
+    /// new segment at `new_segment_offset`.
     TruncateDamaged {
         kept: Option<Mark>,
         end: u64,
@@ -56,8 +56,8 @@ impl ClosedLogChange {
         match self {
             ClosedLogChange::Truncate(end) => steps.extend(truncate(bounds, end)),
             ClosedLogChange::TruncateDamaged { kept, end } => {
-                // This must come first, because recovery would not remove batches from a segment
-                // before the mark.
+                // Truncate the damaged segment before the durable mark moves past it. After a
+                // crash, recovery would not remove batches from a segment before the mark.
                 steps.extend(kept.map(|end| Step::TruncateSegment { end, must_copy: false }));
                 steps.extend(truncate(
                     bounds,
@@ -160,9 +160,9 @@ pub(in crate::recover) fn follow_up_steps(
 ) -> Option<Vec<Step>> {
     let (mut bounds, end) = (outcome.bounds, outcome.bounds.mark);
     if survey.has_intent && !std::mem::replace(&mut context.progress.has_truncated, true) {
-        // Truncating at the log's current end repeats every change that may not be durable. One
-        // such change is the removal of the next segment, so that file is created and removed
-        // again.
+        // A truncation was interrupted. Truncating again at the log's current end repeats every
+        // change that may not be durable. One such change is the removal of the next segment, so
+        // that file is created and removed again.
         let mut steps = vec![Step::CloseActive, Step::Touch(segment_file_name(end.next_offset))];
         steps.extend(truncation_steps(survey, &[end.next_offset], bounds.ending_at(end)));
         return Some(steps);

@@ -26,8 +26,9 @@ pub(in crate::recover) fn prepare(
             .then_some(Step::SyncDirectory),
     );
     let has_leftovers = !survey.temporary_files.is_empty() || !survey.trimmed_files.is_empty();
-    // The manifest's two slots can look equal even though the write of the second failed. So any
-    // sign of a recent commit means that it may not be durable.
+    // A commit writes both slots of the manifest, and the cache can show them as equal even though
+    // the second write failed. So if the directory shows any sign of a recent commit, the manifest
+    // may not be durable.
     let may_follow_commit =
         survey.bounds.is_some_and(|ManifestBounds { local_start, mark, .. }| {
             survey.has_intent

@@ -176,8 +176,9 @@ impl TailPlanner<'_> {
         let len = self.make_durable();
         self.steps.extend(walked.later_files.iter().map(quarantine_step));
         if walked.stop == WalkStopReason::Missing {
-            // The mark already points at this segment, so it cannot show that the new file is
-            // durable. An intent file covers the creation.
+            // The durable mark already points at the missing segment, so after a crash nothing
+            // would show that the new file may not be durable. An intent file therefore marks the
+            // creation as in progress.
             self.steps.extend([
                 Step::Touch(TRUNCATE_INTENT.to_owned()),
                 Step::CreateSegment(end.segment),
@@ -205,10 +206,12 @@ impl TailPlanner<'_> {
     /// Truncates the active file, which has `len` bytes.
     ///
     /// If the process were killed between the truncation and its sync, the next recovery would find
-    /// nothing to do. A later power cut could then mix the old tail or length with new batches,
-    /// which would look like tampering. So the file is truncated in two steps, and a one-byte stub
-    /// stays until the rest is durably removed. An `enforce_fsync` topic needs no stub, because it
-    /// syncs before its first write.
+    /// nothing to truncate, and would not sync. A later power cut could then mix the old tail or
+    /// length with new batches, which would look like damage that no crash can cause.
+    ///
+    /// So the file is truncated in two steps. The first leaves one byte of the old tail, which
+    /// shows the next recovery that the truncation is unfinished. An `enforce_fsync` topic does not
+    /// need this, because it syncs before its first write.
     fn truncate(&mut self, len: u64) {
         let Mark { segment, position, .. } = self.walked.end;
         let is_preallocated =
@@ -309,8 +312,8 @@ impl TailPlanner<'_> {
         let tail = if walked.is_proven_synced() { walked.valid_tail() } else { Vec::new() };
         for batches in walked.unsynced.iter().chain(&tail) {
             let is_active = batches.segment == walked.end.segment;
-            // Zeros after the last batch are truncated now, unless the file's length is still
-            // needed as evidence.
+            // Zeros after the last batch are truncated along with the rewrite. A damaged file keeps
+            // its length, which is part of the evidence of the damage.
             let keeps_len = is_active
                 && (self.action != RecoveryAction::Keep || (walked.is_altered && !self.has_space));
             let len = if keeps_len { batches.file_len } else { batches.range.end };

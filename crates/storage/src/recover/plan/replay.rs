@@ -181,9 +181,10 @@ impl ReplayPlan {
     }
 }
 
-/// Marks the entries after `offset` as possibly torn, because an earlier replay recorded a torn
-/// write there that later damage has hidden. That damage may have destroyed batches below `offset`,
-/// so an empty entry is inserted to keep their offsets reserved.
+/// Marks the entries after `offset` as possibly torn. An earlier replay recorded a torn journal
+/// write there, which can no longer be detected because the journal has been damaged since. That
+/// damage may also have destroyed batches below `offset`, so an empty entry is inserted to keep
+/// their offsets reserved.
 fn apply_recorded_tear(entries: &mut Vec<BacklogEntry>, offset: u64) {
     let Some(first) = entries.iter().position(|it| it.end_offset() > offset && !it.may_be_torn)
     else {

@@ -37,8 +37,9 @@ pub(super) async fn find_alteration<F: File>(
     let (position, is_aligned) =
         (walked.end.position, walked.file_len.is_multiple_of(SECTOR as u64));
     let stored = walked.file_len.saturating_sub(position);
-    // A two-step truncation leaves a one-byte stub after its first step. An interrupted rewrite may
-    // have added zeros after the stub.
+    // Recovery truncates in two steps, and the first leaves one byte of the old tail. A crash
+    // therefore explains such a stub, and also zeros after it, which an interrupted rewrite may
+    // add.
     let is_stub = walked.rest_of_file.used_end <= position + STUB_BYTES && !config.enforce_fsync;
     if let Some(file) = file.filter(|_| walked.stop != WalkStopReason::End && !is_stub) {
         let mut bytes = Vec::new();
@@ -53,11 +54,13 @@ pub(super) async fn find_alteration<F: File>(
             return Ok(Some(Alteration::Batch));
         }
     }
-    // A segment is durable before the next one is created.
+    // A segment is durable before the next one is created, so a crash cannot explain data in a
+    // later file.
     let has_successor = walked.later_files.iter().any(|later| !later.is_blank());
-    // Except during a truncation, a segment's file is durable before the mark moves to it.
-    // Likewise, an `enforce_fsync` topic's file gets its exact length only after all of its batches
-    // are durable.
+    // A crash explains two states only if an intent file shows that a truncation was in progress:
+    // - A missing file, because a segment's file is durable before the mark moves to it.
+    // - For an `enforce_fsync` topic, invalid bytes in a file of unaligned length, because the file
+    //   gets its exact length only after all of its batches are durable.
     let needs_intent = file.is_none() || (config.enforce_fsync && !is_aligned && stored > 0);
     Ok((has_successor || (needs_intent && !survey.has_intent)).then_some(Alteration::Files))
 }

@@ -198,8 +198,8 @@ impl DirSurvey {
         if segment == start || bounds.mark.segment <= segment {
             return Ok(segment);
         }
-        // Either this segment contains the start offset, or a trim left it behind and the first
-        // retained segment is lost. Its batches show which.
+        // `segment` begins below `start`. Either it contains `start`, or it is a leftover of a trim
+        // and the first retained segment is lost. Read its batches to find out which.
         let file = dir.open(&self.file_name(segment)).await?;
         let extent = (segment..u64::MAX, file.len().await?);
         let audit = SegmentAudit::of_file(

@@ -2,11 +2,14 @@
 //! remove.
 //!
 //! Unlike the search that a poll performs, this search does not know the last offset, and must
-//! overestimate it when unsure. A valid batch of this partition counts if the skipped bytes could
-//! hold the skipped offsets, at 48 bytes each, or if it is too close to a known batch boundary to
-//! be inside a payload. This rule stops a batch embedded in a payload from moving the log's end
-//! far, and bounds what unreadable bytes may hold. Other valid batches are *implausible*: they
-//! reserve no offsets, but a truncation quarantines a copy of them.
+//! overestimate it when unsure. A message's payload may itself contain a valid batch, however. So a
+//! valid batch of this partition counts as part of the log only if:
+//! - the skipped bytes could hold the skipped offsets, at 48 bytes or more per message, or
+//! - it is too close to a known batch boundary to be inside a payload.
+//!
+//! This stops an embedded batch from moving the log's end far, and bounds what unreadable bytes may
+//! hold. Other valid batches are *implausible*: they reserve no offsets, but a truncation
+//! quarantines a copy of them.
 
 use std::rc::Rc;
 
@@ -135,8 +138,8 @@ pub(super) struct BatchSearch<F: File> {
     /// exactly there.
     start: Mark,
     end: u64,
-    /// The end of the last batch that cannot be inside a payload, and the highest offset known
-    /// there.
+    /// The end of the last batch that certainly belongs to the log, as opposed to being embedded in
+    /// a message's payload, and the highest offset known there.
     last_certain_end: Mark,
     /// Limits on the bytes spent on candidates that fail verification. Candidates with an
     /// implausible offset use the second budget, so that they cannot exhaust the first.

@@ -72,8 +72,9 @@ impl DirSurvey {
     }
 
     /// Whether the journal's `last` batch reaches the durable mark but is older than the batch at
-    /// the mark. This check works without a fork record, which a restored backup lacks. It is
-    /// skipped if a torn journal write is recorded, because that also explains such a batch.
+    /// the mark, which means that its offsets were assigned again. This also detects a restored
+    /// backup, which has no record of the fork in its history. Returns false if a torn journal
+    /// write is recorded, because that can leave such a batch too.
     fn contradicts_mark(&self, last: &BacklogEntry) -> bool {
         self.records.tears.is_empty()
             && self.mark().is_some_and(|mark| {

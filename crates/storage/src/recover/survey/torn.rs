@@ -13,7 +13,8 @@ use corelog_format::{BATCH_HEADER_LEN, BatchHeader, FRAME_HEADER_LEN, Mark, firs
 
 /// The smallest unit that a device writes atomically.
 pub(crate) const SECTOR: usize = 512;
-/// The number of bytes of a tail that remain between the two steps of its truncation.
+/// Recovery truncates a tail in two steps. The first leaves this many bytes, so that an interrupted
+/// truncation is noticed and repeated.
 pub(crate) const STUB_BYTES: u64 = 1;
 /// The maximum number of bytes hashed in the search for a flipped bit in a frame. This is enough
 /// for any frame of up to 8 KiB.
@@ -80,8 +81,8 @@ pub(super) fn is_torn(
             None => return false,
             Some(frame) if has_valid_checksum(frame) => at += frame.len(),
             Some(frame) => {
-                // A blank sector can only reduce the frame's stated length, and then it overlaps
-                // the frame header, so it is within `range`.
+                // Checking the frame's stated extent is enough. If a zeroed sector has reduced the
+                // stated length, that sector overlaps the frame header, which is within `range`.
                 let range = at..at + frame.len();
                 return blanks.overlaps(range.clone())
                     && !has_flipped_bit(&mut bytes, range, &blanks);

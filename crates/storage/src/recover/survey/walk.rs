@@ -45,8 +45,7 @@ pub(crate) struct TailWalk {
     pub(crate) file_len: u64,
     /// The segments that have a file, up to and including the one that holds `end`.
     pub(crate) kept_segments: Vec<u64>,
-    /// The batches that are not known to be synced. `batches` counts the batches walked above the
-    /// mark.
+    /// The batches that are not known to be synced.
     pub(crate) unsynced: Vec<UnsyncedBatches>,
     pub(crate) batches: u64,
     /// The result of searching the bytes after `end` in the same file.
@@ -59,7 +58,7 @@ pub(crate) struct TailWalk {
     pub(crate) possible_end: EndBound,
     pub(crate) bytes_read: u64,
     /// Whether the tail has damage that a crash cannot have caused. This field and the following
-    /// ones are set only if the log continues at `end`.
+    /// ones are set only if appends will continue at `end`, and not in a new segment.
     pub(crate) is_altered: bool,
     /// Whether the file is hard-linked into a backup.
     pub(crate) is_linked: bool,
@@ -86,8 +85,8 @@ pub(in crate::recover) async fn walk_tail<P: Platform>(
 ) -> Result<(TailWalk, Option<Rc<FileOf<P>>>), IoError> {
     let (mut walked, mut file) = (TailWalk::new(survey), None);
     for &segment in &survey.segments[walked.kept_segments.len()..] {
-        // An empty file created by a segment roll proves that its predecessor is durable. One
-        // created by a truncation does not.
+        // Walking into a segment implies that the previous one is durable. That holds for an empty
+        // file created by a segment roll, but not for one left by an interrupted truncation.
         let is_placeholder = async || {
             let is_last = survey.has_intent
                 && survey.bounds.is_some()
@@ -171,8 +170,8 @@ impl TailWalk {
         let published = survey.records.remote.as_ref().and_then(|remote| remote.segments.last());
         let last = survey.segments.last().copied().unwrap_or(0);
         let end = survey.mark().unwrap_or(match (published, &survey.segments[..]) {
-            // Start after the published segments. Damage in them can be repaired, and must not end
-            // the active segment.
+            // Start after the segments that are in the bucket. Damage in them can be repaired from
+            // there, and must not make recovery abandon the active segment.
             (Some(sealed), _) if sealed.end == last && !sealed.is_damaged => {
                 empty_segment_mark(last, sealed.last_timestamp)
             }
@@ -252,7 +251,8 @@ impl TailWalk {
         let Some(first) = tail.first() else { return false };
         let follows = (first.segment, first.range.start) > (stop.segment, stop.position)
             && first.first_offset > stop.next_offset;
-        // An interrupted recovery may have padded the file, but only after it recorded the damage.
+        // An interrupted recovery may have padded the file, which hides that it was closed. It
+        // records the damage first, so a damage marker counts as evidence too.
         let is_closed = first.segment > stop.segment
             || first.range.end == self.file_len
             || survey.records.damaged.contains(&stop.segment);
@@ -317,8 +317,8 @@ impl TailWalk {
             });
             let expect = Expect {
                 after_timestamp: (from.last_timestamp > 0).then_some(from.last_timestamp),
-                // Timestamps may go back in adopted batches, which can be below the mark.
-                // `Self::batches` checks the batches above it.
+                // Batches adopted from another server may have decreasing timestamps, and are below
+                // the durable mark. `Self::walk_batches` checks the timestamps above the mark.
                 time_may_go_back: survey.bounds.is_none() || from.last_timestamp == 0,
                 ..expect_at(dir.location.partition_id, from.next_offset)
             };

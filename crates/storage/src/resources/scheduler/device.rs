@@ -1,10 +1,11 @@
 //! The per-device state that all shards share: the cost in flight, and which shard's request is
 //! next. Performs no I/O.
 //!
-//! Requests in flight are counted by generation. A request stops counting against the budget only
-//! when later requests overtake it, which shows that its file hangs while the device works. While
-//! nothing completes, one probe request per period is let through to detect that case. A device
-//! that is merely slow completes its requests in order, so they keep counting.
+//! Requests in flight are grouped into epochs by the time at which they started. An unfinished
+//! request stops counting against the budget only when requests of a later epoch complete first,
+//! which shows that its file hangs while the device works. While nothing completes, one probe
+//! request per check period is let through to detect that case. A device that is merely slow
+//! completes its requests in order, so they keep counting.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -34,8 +35,8 @@ pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// A shard's claim on the device's budget for its next request. The bid with the earliest virtual
-/// finish time is granted first.
+/// A shard's claim on the device's budget for its next I/O. As in weighted fair queueing, the claim
+/// with the earliest virtual finish time is granted first.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct Bid {
     pub(super) virtual_finish: u64,
@@ -52,8 +53,8 @@ pub(super) struct Completions {
 
 #[derive(Default)]
 struct ShardUsage {
-    /// The cost in flight at the shard's last report, for the current generation and the previous
-    /// one.
+    /// The cost that the shard had in flight at its last report: first of the requests started in
+    /// the current epoch, then of those started in the previous one.
     cost: [usize; 2],
     /// The cost that was granted to the shard and that it has not collected yet.
     granted: usize,
@@ -69,17 +70,18 @@ pub(super) struct Device {
     pub(super) flushes: FlushPacer,
     estimator: Estimator,
     shards: Vec<ShardUsage>,
-    /// The pending bids and their shards, in the order in which they will be granted. Each shard
-    /// has at most one.
+    /// The pending budget requests and their shards, in the order in which they will be granted.
+    /// Each shard has at most one.
     bids: Vec<(Bid, usize)>,
-    /// This field and `granted` are sums over all `shards`.
+    /// This field and `uncollected_grant_cost` are sums over all `shards`.
     in_flight: usize,
     granted: usize,
     reported_us: u64,
-    /// The oldest generation among the requests that completed in this period.
+    /// The oldest epoch among the requests that have completed since the last hang check.
     oldest_completed_generation: Option<u64>,
     slowest_us: u64,
-    /// Whether no request completed in the previous period, so that a probe request is let through.
+    /// Whether no request completed between the last two hang checks, so that a probe request is
+    /// let through.
     is_probing: bool,
     period_us: u64,
     period_ends_us: u64,
@@ -116,8 +118,9 @@ impl Device {
     ) {
         let elapsed_us = now_us.saturating_sub(self.reported_us);
         self.reported_us += elapsed_us;
-        // The shards' busy times overlap, so use the elapsed time. If nothing was counted as in
-        // flight, the shard may still have been busy within its lease.
+        // The shards' busy times overlap and cannot be summed, so the device counts as busy for the
+        // whole time since the last report. If no cost was known to be in flight, use the shard's
+        // own figure instead, because a shard may run a few requests without reporting them.
         let busy_us = &mut completed.sample.busy_us;
         *busy_us = if self.in_flight > 0 { elapsed_us } else { elapsed_us.min(*busy_us) };
         let own = &mut self.shards[shard];
@@ -136,9 +139,9 @@ impl Device {
         }
     }
 
-    /// Replaces the bid of `shard`, and grants all bids that fit in the budget. Returns the cost
-    /// granted to `shard`, which then counts as in flight. If that is 0, the later call that grants
-    /// the bid adds `waker` to its `woken` list.
+    /// Replaces the pending budget request of `shard` with `bid`, and grants all pending requests
+    /// that fit in the budget. Returns the cost granted to `shard`, which then counts as in flight.
+    /// If that is 0, the later call that grants `bid` adds `waker` to its `woken` list.
     pub(super) fn submit_bid(
         &mut self,
         shard: usize,
@@ -176,7 +179,8 @@ impl Device {
         collected
     }
 
-    /// Grants the bid's cost, plus up to `lease_size` for further requests if the budget allows.
+    /// Grants the requested cost, plus up to `unreported_cost_max` for further I/O if the budget
+    /// allows.
     fn grant(&mut self, bid: Bid, shard: usize, woken: &mut Vec<Waker>) {
         let free = self.estimator.estimate.budget.saturating_sub(self.in_flight + self.granted);
         let cost = free.clamp(bid.cost, bid.cost + self.lease_size());
@@ -205,15 +209,18 @@ impl Device {
         self.is_probing
     }
 
-    /// True if requests completed in this period, and all were of the current generation.
+    /// True if requests have completed since the last hang check, and all of them started in the
+    /// current epoch. Older requests that are still in flight then count as hung.
     fn is_previous_generation_overtaken(&self) -> bool {
         self.oldest_completed_generation == Some(self.generation)
     }
 
-    /// Starts a new generation. Requests of the previous one no longer count as in flight.
+    /// Starts a new epoch. Requests from before the epoch that is ending no longer count as in
+    /// flight.
     fn begin_generation(&mut self) {
         self.generation += 1;
-        // A blocked shard must not keep its grant. It has been woken, and bids again when it runs.
+        // Revoke uncollected grants, so that a stalled shard does not hold budget. Such a shard has
+        // been woken, and requests budget again when it runs.
         self.granted = 0;
         for shard in &mut self.shards {
             self.in_flight -= shard.cost[1];

@@ -1,19 +1,19 @@
 //! Estimates from completed requests how much I/O a device should have in flight. Performs no I/O.
 //!
-//! The *budget* is the request cost that the device completes within a target latency, called the
-//! *horizon*. Latency below the horizon therefore raises the budget, and latency above it lowers
-//! the budget.
+//! The *budget* is the request cost (bytes plus a fixed amount per request) that the device
+//! completes within a target latency. Latency below the target therefore raises the budget, and
+//! latency above it lowers the budget.
 
 use super::request::{IoRequest, REQUEST_OVERHEAD_BYTES, Transfer};
 
 const BUDGET_MIN: usize = 256 << 10;
 pub(super) const BUDGET_INITIAL: usize = 4 << 20;
-/// The maximum budget per active shard.
 const BUDGET_MAX: usize = 32 << 20;
-/// The base horizon (target latency) is twice the latency of the idle device, within these bounds.
+/// With one active shard, the target latency is twice the latency of the idle device, within these
+/// bounds.
 const HORIZON_BOUNDS_US: [u64; 2] = [5_000, 50_000];
-/// The second and the third active shard each extend the horizon (target latency) by this much,
-/// because budget that is granted to a shard is unused while its thread waits for a CPU.
+/// The second and the third active shard each extend the target latency by this much, because
+/// budget that is granted to a shard is unused while its thread waits for a CPU.
 const SHARD_HANDOVER_US: u64 = 5_000;
 /// A round of measurement has at least this much busy time and this many requests.
 const ROUND_US: u64 = 20_000;
@@ -89,8 +89,8 @@ impl DeviceEstimate {
                 (2 * idle_us.unwrap_or(0)).clamp(base_us / 2, base_us)
             }
             _ if request.gains_by_waiting() => base_us,
-            // Two shards on a slow device need no extra time. One request may always exceed the
-            // budget, and it keeps the device busy until the other shard runs.
+            // On a slow device, a second shard does not extend the target latency. One request may
+            // always exceed the budget, and it keeps the device busy until the other shard runs.
             2 if self.base_budget < BUDGET_INITIAL => base_us,
             active => base_us + (active.min(3) as u64 - 1) * SHARD_HANDOVER_US,
         };
@@ -108,7 +108,7 @@ impl DeviceEstimate {
     }
 }
 
-/// The sum of the requests' horizons (target latencies), both unweighted and weighted by cost.
+/// The sum of the requests' target latencies, both unweighted and weighted by cost.
 #[derive(Clone, Copy, Default)]
 struct HorizonSum {
     us: u64,
@@ -124,7 +124,8 @@ pub(super) struct Sample {
     requests: u64,
     bytes: u64,
     latency_us: u64,
-    /// The sums of the target latencies from which the budget and the base budget are computed.
+    /// The sums of the target latencies from which `in_flight_budget` and `single_shard_budget` are
+    /// computed, in that order.
     horizons: [HorizonSum; 2],
     /// The lowest latencies of small requests that ran alone. They are candidates for
     /// [`DeviceEstimate::idle_latency_us`].
@@ -163,8 +164,8 @@ pub(super) struct Estimator {
     pub(super) estimate: DeviceEstimate,
     last_saturated_us: u64,
     round: Sample,
-    /// The most recent measurement rounds, each with the budget and the base budget that it
-    /// justifies.
+    /// The most recent measurement rounds, each with the `in_flight_budget` and the
+    /// `single_shard_budget` estimated from it.
     rounds: [(Sample, [usize; 2]); ROUNDS_KEPT],
 }
 
@@ -179,7 +180,8 @@ impl Estimator {
                 min_option(*idle_us, uncontended_us.filter(|_| is_alone || idle_us.is_some()));
         }
         self.round.add(sample);
-        // A round that ended between completions would understate the rate.
+        // End a round only on a completion. Otherwise its busy time would include work on
+        // unfinished requests, which understates the device's throughput.
         sample.requests > 0
             && self.round.busy_us >= ROUND_US
             && self.round.requests >= ROUND_REQUESTS
@@ -190,8 +192,9 @@ impl Estimator {
         estimate.active_shards = active.max(1);
         self.rounds.rotate_right(1);
         self.rounds[0].0 = round;
-        // If the scheduler held requests back to meet a latency below the base horizon, low latency
-        // proves nothing about the base budget.
+        // The scheduler may have held requests back to meet a lower target latency than a single
+        // shard's. Low latency then does not show that the device can sustain
+        // `single_shard_budget`.
         let is_short = round.had_queue && round.horizons[0].us < round.horizons[1].us;
         for (at, budget) in
             [&mut estimate.budget, &mut estimate.base_budget].into_iter().enumerate()

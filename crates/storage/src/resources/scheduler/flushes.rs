@@ -13,8 +13,8 @@ const THRESHOLD_BOUNDS: [u64; 2] = [8 << 20, 1 << 30];
 /// A write load counts as sustained once it has lasted this long or a flush was slow. ext4 would
 /// flush after 5 s.
 const BURST_US: u64 = 4_000_000;
-/// A write load counts as ended if writing `THRESHOLD_BOUNDS[0]` bytes takes longer than this. A
-/// hung sync also delays the next sync by at most this long.
+/// A write load counts as ended if writing `FLUSH_THRESHOLD_BYTES_BOUNDS[0]` bytes takes longer
+/// than this. A hung sync also delays the next sync by at most this long.
 const LOAD_TIMEOUT_US: u64 = 2_000_000;
 
 #[derive(Default)]
@@ -22,7 +22,6 @@ pub(super) struct FlushPacer {
     /// Bytes written since the last sync began.
     unflushed_bytes: u64,
     threshold_bytes: Option<u64>,
-    /// Bytes written since `load_ends_us` was last extended.
     recent_bytes: u64,
     load_ends_us: u64,
     burst_ends_us: u64,
@@ -60,8 +59,8 @@ impl FlushPacer {
         if bytes < THRESHOLD_BOUNDS[0] {
             return;
         }
-        // The threshold grows slowly, because a flush is also fast if an unobserved flush has just
-        // preceded it.
+        // The threshold grows by at most an eighth, because a fast flush may only mean that
+        // something else, such as the file system, has just flushed the device.
         let most = self.threshold_bytes.unwrap_or(THRESHOLD_INITIAL) / 8 * 9;
         self.threshold_bytes = Some(
             (bytes / took_us.max(1) * TARGET_FLUSH_US)

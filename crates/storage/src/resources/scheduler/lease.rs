@@ -53,17 +53,17 @@ pub(super) struct BudgetLease {
     pub(super) virtual_time: u64,
     device: Arc<Mutex<Device>>,
     shard_index: usize,
-    /// `credit` is the cost that the shard may still start. `size` is the size of a full lease.
+    /// The I/O cost that the shard may still start without requesting more budget.
     credit: usize,
     size: usize,
     expires_us: u64,
     /// Whether the device currently counts any cost of this shard as in flight.
     is_counted_by_device: bool,
-    /// The bid that is pending at the device. `waker` is woken when it is granted.
+    /// `waker` is woken when the device grants this request.
     bid: Option<Bid>,
     waker: Option<Waker>,
-    /// The load in flight for the current generation of requests and for the previous one. Older
-    /// requests are considered hung, and do not count.
+    /// The load of the requests in flight, by the epoch in which they started. Requests from
+    /// earlier epochs are considered hung, and do not count.
     loads: [InFlightLoad; 2],
     generation: u64,
     completed: Completions,
@@ -104,8 +104,9 @@ impl BudgetLease {
         (self.waker, self.expires_us) = (waker.cloned(), 0);
     }
 
-    /// Records that a request had to queue. The first request in a lane may have a better bid than
-    /// the pending one, so the scheduler's task is woken.
+    /// Records that a request had to queue. If it is the first in its lane, it may be due before
+    /// the request for which the shard is awaiting budget, so the scheduler's task is woken to
+    /// choose again.
     pub(super) fn record_queued(&mut self, is_first: bool) {
         self.completed.sample.had_queue = true;
         if let Some(waker) = self.waker.as_ref().filter(|_| is_first && self.bid.is_some()) {
@@ -120,7 +121,8 @@ impl BudgetLease {
             || (has_become_idle && self.is_counted_by_device)
     }
 
-    /// Returns true if the request may start. Otherwise its bid stays pending at the device.
+    /// Returns true if the I/O may start. Otherwise the budget request `bid` stays pending at the
+    /// device.
     pub(super) fn acquire(&mut self, bid: Bid, now_us: u64) -> bool {
         if self.is_report_due(now_us) || (self.credit < bid.cost && self.bid != Some(bid)) {
             self.report_and_renew(Some(bid), now_us);
@@ -142,7 +144,8 @@ impl BudgetLease {
         is_probing
     }
 
-    /// Reports to the device, replaces the bid and renews the lease.
+    /// Reports completions to the device, replaces the pending budget request with `bid`, and
+    /// renews the lease.
     fn report_and_renew(&mut self, bid: Option<Bid>, now_us: u64) {
         let mut device = lock(&self.device);
         let mut catch_up = |generation: u64| {
@@ -157,7 +160,7 @@ impl BudgetLease {
         device.virtual_time = self.virtual_time;
         let cost = catch_up(device.generation);
         device.report(self.shard_index, std::mem::take(&mut self.completed), cost, now_us);
-        // The report may have started a new generation.
+        // The report may have started a new request epoch.
         let cost = catch_up(device.generation);
         let granted =
             device.submit_bid(self.shard_index, bid, self.waker.as_ref(), &mut self.wakers_to_wake);
@@ -176,8 +179,8 @@ impl BudgetLease {
             self.busy_since_us = now_us;
         }
         self.loads[0].apply_request(request, |sum, part| *sum += part);
-        // A probe request starts without a grant, so expire the lease to report it at the next
-        // call.
+        // A request that probes for a hung device starts without budget. Expire the lease, so that
+        // the next call reports its cost to the device.
         if request.cost() > self.credit {
             self.expires_us = 0;
         }

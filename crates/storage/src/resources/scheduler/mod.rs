@@ -104,7 +104,7 @@ impl<P: Platform> Scheduler<P> {
 }
 
 /// Represents a request in flight. If it is dropped without [`IoTicket::complete`], as in a panic,
-/// it starts no queued requests. The next completion or tick starts them instead.
+/// it starts no queued requests. The next completion or periodic hang check starts them instead.
 pub(crate) struct IoTicket<P: Platform> {
     shared: Shared<P>,
     started: Option<StartedRequest>,
@@ -169,7 +169,8 @@ impl<P: Platform> Shared<P> {
         self.scheduler.queue.borrow().lease.estimate.base_budget
     }
 
-    /// This shard's share of `base_budget`, which is divided equally among the active shards.
+    /// This shard's share of `single_shard_io_budget`, which is divided equally among the active
+    /// shards.
     fn budget_share(&self) -> usize {
         self.base_budget() / self.scheduler.queue.borrow().lease.estimate.active_shards
     }

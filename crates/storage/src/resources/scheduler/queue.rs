@@ -57,9 +57,9 @@ impl<W> FairQueue<W> {
         self.waiting == 0
     }
 
-    /// The number of bytes of reads that may be in flight. Producers that wait for their writes
-    /// have no further writes queued here, so they get a fair share only if reads are also limited
-    /// in the device's own queue.
+    /// The number of bytes of reads that may be in flight. A producer that waits for each write
+    /// never has another one queued, so fair queueing alone would let reads fill the device's own
+    /// queue and delay its next write. Reads are therefore limited while such writes occur.
     pub(super) fn read_limit(&self, now_us: u64) -> usize {
         match self.lease.in_flight(|load| load.awaited_bytes) {
             0 if now_us >= self.awaited_until_us => READ_BYTES_MAX,
@@ -93,7 +93,8 @@ impl<W> FairQueue<W> {
     /// True if `request` may start now. Otherwise it must be queued.
     pub(super) fn admit(&mut self, request: IoRequest, now_us: u64) -> bool {
         let lane = &mut self.lanes[request.lane()];
-        // An idle lane does not accumulate credit.
+        // Move an idle lane up to the current virtual time, so that it cannot save up its share for
+        // a later burst.
         if lane.waiting.is_empty() {
             lane.virtual_start = lane.virtual_start.max(self.lease.virtual_time);
         }
@@ -145,7 +146,8 @@ impl<W> FairQueue<W> {
         self.probe_allowance = self.probe_allowance.saturating_sub(request.cost());
         let due = &mut self.lanes[lane].virtual_start;
         self.lease.virtual_time = self.lease.virtual_time.max(*due);
-        // A lane that was blocked by the shard's limits does not accumulate credit either.
+        // A lane that was blocked by the shard's limits also moves up to the current virtual time,
+        // so that it cannot save up its share.
         *due = self.lease.virtual_time.max(*due + request.virtual_duration());
         let stats = &mut self.stats[request.class as usize];
         stats.requests += 1;

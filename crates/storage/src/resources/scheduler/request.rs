@@ -5,7 +5,8 @@ use super::class::{CLASS_COUNT, IoClass};
 /// A request's cost is its size plus this fixed overhead. Cloud volumes charge about this much per
 /// operation.
 pub(super) const REQUEST_OVERHEAD_BYTES: usize = 32 << 10;
-/// One lane per class, plus one that lets small awaited writes overtake large ones.
+/// One lane (queue) per I/O class, plus one that lets small `IoClass::Awaited` writes overtake
+/// large ones.
 pub(super) const LANES: usize = CLASS_COUNT + 1;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

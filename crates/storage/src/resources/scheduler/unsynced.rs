@@ -85,7 +85,8 @@ struct UnsyncedTimes {
     since_us: u64,
     queued_us: u64,
     /// An earlier end of the log, and the time at which it was recorded. That time becomes
-    /// `since_us` once the log is durable up to that end, which avoids storing a time per batch.
+    /// `unsynced_since_us` once the log is durable up to that end, which avoids storing a time per
+    /// batch.
     checkpoint: (u64, u64),
 }
 

@@ -69,7 +69,7 @@ pub(crate) struct WriterState {
     granted: Cell<Option<WriterPermission>>,
     /// The length of the queued write.
     pub(super) next_write_bytes: Cell<usize>,
-    /// This field and `unwritten` are the partition's contribution to `totals`.
+    /// This field and the next are the partition's contribution to `totals`.
     bytes: Cell<usize>,
     unwritten: Cell<usize>,
     totals: Rc<BufferedTotals>,
@@ -105,7 +105,8 @@ pub(super) fn resume(writer: &Weak<dyn ScheduledWriter>, permission: WriterPermi
     if permission != WriterPermission::Append {
         state.set_queued_bytes(0, false);
     }
-    // A partition that panics poisons itself, and must not fail the request that has just completed.
+    // This may run in the task of an unrelated request that has just completed, so a panic must not
+    // propagate. The partition that panics poisons itself.
     let _ = catch_unwind(AssertUnwindSafe(|| Rc::clone(&writer).resume()));
     state.granted.set(None);
 }
@@ -217,7 +218,8 @@ impl<P: Platform> Shared<P> {
         let useful = self.max_buffered_bytes().max(writers * REQUEST_BYTES_MIN / 2);
         bytes > useful.min(BUFFERED_BYTES_MAX)
             || bytes + writers * REQUEST_OVERHEAD_BYTES > BUFFERED_BUDGETS_MAX * self.budget_share()
-            // The minimum budget overestimates a very slow device, so also check its measured IOPS.
+            // The I/O budget has a lower bound, which overestimates a very slow device. So also
+            // check whether the queued writes would take over a second at the measured IOPS.
             || self.device_capacity().requests_per_second.is_some_and(|rate| writers as f64 > rate)
     }
 

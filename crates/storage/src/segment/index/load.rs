@@ -6,11 +6,11 @@ use corelog_io::{BLOCK, File, IoError, Open, align_up, found};
 use super::{POSITION_MAX, SparseIndex};
 
 /// The number of bytes read at once: a multiple of both the entry size and the block size. It holds
-/// the index of a 1 GiB segment at a step of 64 KiB.
+/// the index of a 1 GiB segment with one entry per 64 KiB.
 const READ_BYTES: usize = 4 * (INDEX_ENTRY_LEN * BLOCK);
 /// The maximum number of entries kept in memory per index. A file with more is thinned out evenly.
-/// That can happen because the reference server (Iggy) may write one entry per batch, and a step
-/// may be as small as a block.
+/// That can happen because the reference server (Iggy) may write one entry per batch, and the
+/// configured interval between entries may be as small as a block.
 const ENTRIES_MAX: usize = 1 << 16;
 /// The maximum size of an index file: one entry per batch in a 1 GiB segment of the smallest
 /// batches.
@@ -40,7 +40,8 @@ pub(crate) async fn load<F: File>(opened: Result<F, IoError>, step: u64) -> Opti
     Some(builder.into_index())
 }
 
-/// Builds an index of at most `max_entries` entries, doubling the step whenever it is full.
+/// Builds an index of at most `max_entries` entries, doubling the interval between entries whenever
+/// it is full.
 pub(super) struct BoundedIndexBuilder {
     index: SparseIndex,
     /// The offset and position of the last entry that was read.
