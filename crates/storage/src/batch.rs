@@ -30,10 +30,10 @@ pub enum Ack {
     Durable,
 }
 
-/// A pool of reusable buffers for the checksums that an admitted batch carries to its partition. A
-/// buffer is taken when a batch is admitted and returned when the batch is stamped, possibly on
-/// another thread. A producer that appends steadily therefore allocates nothing here. Clones share
-/// the pool.
+/// A pool of reusable buffers for the checksums that are computed when a batch is admitted
+/// (verified) and needed again when it is stamped (given its offset and timestamp). A buffer is
+/// taken at admission and returned at stamping, possibly on another thread. A producer that appends
+/// steadily therefore allocates nothing here. Clones share the pool.
 #[derive(Debug, Clone, Default)]
 pub struct Scratch {
     /// The free buffers. The lock is held only for a push or a pop, so neither thread waits for the
@@ -126,7 +126,8 @@ impl AdmittedBatch {
     }
 
     /// Marks the batch as already stamped, so that it keeps the partition id, offset and timestamp
-    /// in its header. It is then stored verbatim, and only if it continues the log.
+    /// in its header. It is then stored verbatim, and only if these values follow on from the log's
+    /// last batch.
     #[must_use]
     pub fn already_stamped(self) -> Self {
         AdmittedBatch { is_stamped: true, ..self }

@@ -38,14 +38,14 @@ pub enum Canary {
     UnsyncedDrain,
     /// Journal replay skips a partition's last batch.
     SkippedReplay,
-    /// A segment is evicted before it is published.
+    /// A segment's local files are evicted before the segment is published in the bucket.
     EarlyEviction,
     /// A bucket's owner overwrites a bucket manifest that a later generation has written.
     IgnoredGeneration,
     /// A segment that looks damaged on the first read is uploaded without a second read to confirm
     /// the damage.
     TrustedRead,
-    /// A segment is evicted without a check of its object.
+    /// A segment's local files are evicted without a check of the uploaded copy in the bucket.
     UncheckedEviction,
     /// A repaired segment replaces the original before it is synced.
     UnsyncedRepair,
@@ -55,8 +55,8 @@ pub enum Canary {
     OneSlot,
     /// Recovery changes the log before it has stored its record of the damage.
     LateEvidence,
-    /// A one-off command, a backup or a fenced directory may delete data, although its state may be
-    /// outdated.
+    /// Data may be deleted on the basis of possibly outdated state: by a one-off command, in a
+    /// restored backup, or in a data directory whose bucket has been taken over by another owner.
     UnprovenDeletion,
 }
 

@@ -2,12 +2,14 @@
 //!
 //! The table follows four rules, from which `tests` derives every cell:
 //!
-//! 1. Delete only when the policy, the consumer offsets and the ownership are known to be current.
-//!    A backup assigns no offset until it has been compared with its bucket. `tier::permit` applies
-//!    this rule.
-//! 2. A log is not ready while it may lack messages, or may hold messages of a diverged history.
+//! 1. Data is deleted only when the retention policy, the consumer offsets and the ownership of the
+//!    bucket are known to be up to date. A restored backup assigns no offset until it has been
+//!    compared with its bucket. `tier::permit` applies this rule.
+//! 2. A log is not reported as ready while it may lack messages, or may hold messages that conflict
+//!    with those in the bucket.
 //! 3. No loss is accepted while another copy may have the messages.
-//! 4. A backup or a hand-over either includes every message that the log should hold, or fails.
+//! 4. A backup, or a hand-over of the log to the bucket, either includes every message that the log
+//!    should hold, or fails.
 
 #[cfg(test)]
 mod tests;
@@ -117,9 +119,9 @@ pub enum Operation {
     ConfirmLoss,
     /// Record that a loss is accepted.
     AcceptLoss,
-    /// Delete segments or objects. If the cluster or the bucket has already recorded the new start
-    /// offset, only local conditions can refuse this, and conditions that concern the bucket are
-    /// ignored.
+    /// Delete local segments or their objects in the bucket. If the deletion only applies a start
+    /// offset that the cluster or the bucket has already recorded, the conditions that concern the
+    /// bucket are ignored, and only the other conditions can refuse it.
     Trim,
     /// Read the bucket's manifest, upload, evict and repair.
     Maintain,
@@ -137,7 +139,7 @@ pub enum Operation {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Event {
-    /// The store responds, fails or times out.
+    /// The object store responds to a read, or the read fails or times out.
     BucketRead,
     /// The shard removes the partition, or replaces it with a reopened one.
     Replaced,

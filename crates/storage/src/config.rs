@@ -8,9 +8,11 @@ pub const SEGMENT_BYTES_MIN: u64 = 1 << 20;
 /// The largest segment size that can be configured, in bytes.
 pub const SEGMENT_BYTES_MAX: u64 = 1 << 30;
 
-/// The name of a marker that accepts the loss of a partition's files. If the marker is placed in
-/// the partition's empty directory, the partition starts once without those files. Opening the
-/// marker's path instead of the directory is the same as calling `Partition::open_lost`.
+/// The name of a marker by which an operator accepts the loss of a partition's files. If the marker
+/// is placed in the partition's empty directory, the next opening succeeds without those files.
+///
+/// Opening a partition with the marker's path in place of its directory is the same as calling
+/// `Partition::open_lost`.
 pub const ACCEPT_LOSS: &str = corelog_format::ACCEPT_LOSS;
 
 /// How one partition's log behaves. Fixed while the partition is open.

@@ -105,7 +105,8 @@ pub enum AppendError {
         /// The batch's `base_offset`.
         found: u64,
     },
-    /// The stamped batch is not later than the last one, or is above `i64::MAX`. Nothing was stored.
+    /// The stamped batch's timestamp is not later than that of the log's last batch, or is above
+    /// `i64::MAX`. Nothing was stored.
     #[display(
         "the batch's timestamp {found} must be above the log's last, {last}, and below 2^63; the \
          logs have diverged, or the stamp is wrong"
@@ -364,7 +365,8 @@ pub enum TrimError {
     /// A backup is copying the partition. Nothing was removed.
     #[display("{}", LogError::BackupRunning)]
     BackupRunning,
-    /// The directory is a backup or is fenced, or the partition differs from its bucket. Nothing was removed.
+    /// The directory is a restored backup or no longer owns its bucket, or the partition differs
+    /// from its bucket. Nothing was removed.
     #[display(
         "nothing was deleted, because the bucket may be ahead of this directory; stop the broker and \
          run `corelog-broker tier take-over`"
@@ -397,7 +399,7 @@ pub enum LogError {
     Visible {
         /// The requested offset.
         offset: u64,
-        /// The visible end.
+        /// The offset below which polls can see messages.
         visible: u64,
     },
     /// The log does not contain the offset.

@@ -72,7 +72,7 @@ pub enum Notice<'a> {
         /// The segment's first offset.
         segment: u64,
     },
-    /// The bucket's manifest is missing or damaged, and is replaced from local knowledge.
+    /// The bucket manifest is missing or damaged, and is rebuilt from the partition's local state.
     RemoteManifestReplaced,
     /// The object of a published segment is missing or damaged.
     ObjectDamaged {
@@ -118,7 +118,8 @@ pub enum Notice<'a> {
         /// The first readable offset after the damage.
         end: u64,
     },
-    /// The file of an evicted segment is kept but not served. Its object is damaged, and the file cannot replace it.
+    /// A local file exists for an evicted segment whose object is damaged, but the file cannot
+    /// replace that object. The file is kept but not served.
     EvictedFileKept(&'a Path),
     /// A scrub could not check a file or an object.
     ScrubFailed(&'a TierError),

@@ -21,8 +21,9 @@ pub enum OnGap {
 pub struct Policy {
     /// [`Partition::retain`](crate::Partition::retain) seals the active segment once its first batch has expired.
     pub roll_by_age: bool,
-    /// A limit on sealed bytes that is enforced at every seal, so appends cannot outrun it. The
-    /// newest sealed segment always stays: tailing readers may still be in it.
+    /// A limit on the total bytes of sealed segments. It is enforced at every seal, so that fast
+    /// appends cannot exceed it between retention passes. The newest sealed segment is always kept,
+    /// because readers near the end of the log may still be reading it.
     pub sealed_bytes: Option<u64>,
     /// Retention also deletes messages that consumers have not read.
     pub ignore_consumers: bool,

@@ -47,8 +47,8 @@ impl Watermarks {
         }
     }
 
-    /// Raises `written` or `durable` to `to`, unless it is already there. Both the segment and the
-    /// journal raise them.
+    /// Raises `written` or `durable` to `to`, unless it is already at least that high. That can
+    /// happen because completions of segment I/O and of journal I/O both raise these watermarks.
     pub(crate) fn raise(&mut self, level: Ack, to: u64) {
         match level {
             _ if to <= self.for_level(level) => {}

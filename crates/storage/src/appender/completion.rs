@@ -80,8 +80,9 @@ impl<D: Disk, A> Appender<D, A> {
         }
     }
 
-    /// Handles an allocation up to `to` that failed for lack of space. If a smaller allocation
-    /// would not fit the next batch, this refuses the batch and returns true.
+    /// Handles an allocation up to `to` that failed for lack of space. If the next batch needs all
+    /// of that space, retrying with a smaller allocation cannot help, so this refuses the batch and
+    /// returns true.
     pub(crate) fn on_disk_full(&mut self, to: u64, error: IoError) -> bool {
         self.end_step(|in_flight| &mut in_flight.allocating);
         let need = self.next_batch_len().map(|len| align_up(self.tail.end() + len));
@@ -103,7 +104,8 @@ impl<D: Disk, A> Appender<D, A> {
         }
     }
 
-    /// Refuses the drain or the append that waits for the segment.
+    /// Fails whatever would write to the segment next: the drain if one is in progress, and
+    /// otherwise the first queued append.
     pub(super) fn refuse_next_batch(&mut self, error: AppendError) {
         if self.is_draining() {
             self.abort_drain(error);
@@ -155,8 +157,8 @@ impl<D: Disk, A> Appender<D, A> {
         self.watermarks.set_start(start);
     }
 
-    /// Records that the seal task has ended, either after storing the index and the mark, or with
-    /// an error.
+    /// Records that the seal task has ended, either after storing the sealed segment's index and
+    /// the durable mark, or with an error.
     pub(crate) fn on_seal_ended(&mut self) {
         // After a panic, the task's panic guard may call this a second time.
         if self.roll.is_in_flight() || (self.fault.is_none() && !std::thread::panicking()) {

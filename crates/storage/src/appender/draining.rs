@@ -47,8 +47,8 @@ impl<D: Disk, A> Appender<D, A> {
             return Some(self.open_file().map_or(StepResult::Blocked, StepResult::Perform));
         }
         let (location, bytes) = self.next_to_drain()?;
-        // Reserve space before a window is opened, because waiting for space in the middle of a
-        // window would split its write.
+        // Reserve disk space for the whole backlog before a new tail buffer is filled. Waiting for
+        // space with a half-filled buffer would split one write into two.
         let wanted = match self.tail.is_dirty() {
             true => 0,
             false => self.preallocation.plan_drain(location.position, self.uncopied_bytes() as u64),
@@ -71,7 +71,8 @@ impl<D: Disk, A> Appender<D, A> {
         Some(StepResult::Progressed)
     }
 
-    /// Copies batches for as long as they fit into the open window and the segment.
+    /// Copies batches from the backlog for as long as they fit into the tail buffer and the
+    /// segment.
     fn copy_whole_batches(&mut self, context: &StepContext<'_, D>) {
         let backlog = Rc::clone(&self.journaling().backlog);
         let backlog = backlog.borrow();
@@ -91,12 +92,12 @@ impl<D: Disk, A> Appender<D, A> {
             self.tail.copy(&entry.bytes);
             self.record_copied_batch(context, location);
         }
-        // A window is written as a whole, so `written` can only advance to the end of its last
-        // batch.
+        // The tail buffer is written in a single write, so `written` never stops between these
+        // batches, and only the end of the last one is recorded.
         self.unwritten_batch_ends.push_back(self.appended);
     }
 
-    /// Starts a drain. Resolves `promise` when all batches that are stamped now are durable in the
+    /// Starts a drain. Resolves `promise` when all batches appended so far are durable in the
     /// segment.
     pub(crate) fn begin_drain(&mut self, promise: Promise<Result<(), AppendError>>) {
         let (waiter, end) = (Waiter::Flush(promise), self.watermarks.appended());

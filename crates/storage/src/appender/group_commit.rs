@@ -8,11 +8,13 @@
 //! delays the write, so yielding is suspended for a while after a yield that collected too few
 //! appends.
 
-/// The fewest acknowledgements from one write that justify a yield.
+/// A write must acknowledge at least this many requests for the appender to yield, and so collect
+/// more appends, before the next write.
 const GROUP_ACKS_MIN: usize = 4;
 
-/// The longest write that is followed by a yield, in bytes. After a longer write, the device would
-/// be idle for longer than a second write takes.
+/// The longest write after which the appender yields to collect more appends, in bytes. The device
+/// is idle during the yield. For more data than this, that idle time would exceed the time of the
+/// write that is saved.
 const GROUP_WRITE_BYTES_MAX: u64 = 64 << 10;
 
 /// After a yield that collected too few appends, the yield is skipped for this many writes that
@@ -23,7 +25,8 @@ const BACKOFF_WRITES: u32 = 64;
 pub(super) enum GroupCommit {
     /// No yield is due. The value is the number of yields that are still to be skipped.
     Inactive(u32),
-    /// A yield is due or has begun. It is worthwhile if `missing_appends` more appends arrive.
+    /// A yield is due or has begun. It is worthwhile if `appends_still_expected` more appends
+    /// arrive.
     Yielding { has_begun: bool, missing_appends: usize },
 }
 
@@ -46,7 +49,7 @@ impl GroupCommit {
         !std::mem::replace(has_begun, true)
     }
 
-    /// True while a partial write is held back.
+    /// True while the write of a partly filled tail buffer is delayed to collect more appends.
     pub(super) fn delays_partial_write(self) -> bool {
         matches!(self, GroupCommit::Yielding { .. })
     }

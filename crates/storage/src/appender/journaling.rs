@@ -19,16 +19,16 @@ use crate::journal::JournalProgress;
 use crate::journal::backlog::Backlog;
 use crate::watermarks::Watermarks;
 
-/// The journal-related state of an appender. A journaled append uses only the fields before
-/// `progress`.
+/// The journal-related state of an appender. An append that goes to the journal uses only the
+/// fields before `progress`, so `repr(C)` keeps those adjacent for cache locality.
 #[repr(C)]
 pub(super) struct JournalingState<A> {
     pub(super) mode: JournalMode,
-    /// Whether a batch was journaled since the partition was opened. The fast path requires this,
-    /// because it shows that the consumer offsets are loaded.
+    /// The fast path requires this, because it does not check that the consumer offsets are loaded.
+    /// An earlier journaled batch proves that they are.
     pub(super) has_journaled: bool,
-    /// Whether a drain of the old backlog was requested, so that the partition can switch back to
-    /// the journal.
+    /// Whether a drain was requested so that the partition can switch from direct segment writes
+    /// back to the journal. The switch requires an empty backlog.
     pub(super) is_drain_requested: bool,
     /// The offset after the last journaled batch, and that batch's timestamp.
     pub(super) end: u64,
@@ -130,9 +130,10 @@ impl<D: Disk, A> Appender<D, A> {
             .for_each(|journaling| journaling.mode.leave(JournalMode::FastPath));
     }
 
-    /// Frees the empty queues of a partition that uses the journal. With many partitions, a new
-    /// allocation is faster than a kept one: recently freed memory is still in the CPU's cache,
-    /// whereas a partition's own queue is not.
+    /// Frees the empty queues of a partition that uses the journal. With many partitions,
+    /// allocating a queue again is faster than keeping it: the allocator returns recently freed
+    /// memory, which is still in the CPU's cache, whereas the partition's old queue would have left
+    /// the cache.
     pub(crate) fn free_empty_queues(&mut self) {
         if self.ends_in_journal()
             && self.pending_requests.is_empty()

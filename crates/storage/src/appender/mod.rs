@@ -11,16 +11,16 @@
 //! Batches are stamped in call order. A batch never reaches a level before the earlier batches have
 //! reached it.
 //!
-//! The tail buffer is called a *window*. A full window is written immediately, even if other writes
-//! are in flight. A partial window is written only when no write is in flight, and a request waits
-//! for it, a flush threshold is reached, `flush_after` has passed, or another partition waits for
-//! the file handle. Batches therefore accumulate during a write, and the next write covers all of
-//! them. As an exception, if a single batch is awaited, its end is written concurrently with its
-//! beginning.
+//! A full tail buffer is written immediately, even if other writes are in flight. A partly filled
+//! buffer is written only when no write is in flight, and one of these holds: a request waits for
+//! it, a flush threshold is reached, `flush_after` has passed, or another partition waits for the
+//! file handle. Batches therefore accumulate during a write, and the next write covers all of them.
+//! As an exception, if a request waits for the only unwritten batch, the buffer with that batch's
+//! end is written while the buffers with its beginning are still in flight.
 //!
-//! Every write also waits for the shard's scheduler (`scheduling`). `sizing` chooses the length of
-//! a window, and `group_commit` decides whether a write waits one event-loop iteration for more
-//! appends.
+//! Every write also waits for the shard's scheduler (`scheduling`). `buffer_sizing` chooses the
+//! length of each tail buffer, and `group_commit` decides whether a write waits one event-loop
+//! iteration for more appends.
 
 mod completion;
 mod draining;
@@ -72,8 +72,7 @@ use crate::watermarks::Watermarks;
 
 /// An action that the partition must perform for its appender.
 pub(crate) enum Action<S> {
-    /// Write `bytes` at position `at` of the active file, then call
-    /// [`Appender::on_write_completed`].
+    /// Write `bytes` at `position` in the active file, then call [`Appender::on_write_completed`].
     Write { id: u64, bytes: S, at: u64, request: IoRequest },
     /// Reopen the active file, then call [`Appender::on_file_opened`] or
     /// [`Appender::on_open_failed`].
@@ -134,7 +133,7 @@ struct CurrentBatch<A> {
     waiter: Option<(Ack, A)>,
 }
 
-/// The background steps that are in flight. At most one of each kind runs at a time.
+/// The background operations that are in flight. At most one of each kind runs at a time.
 #[derive(Default)]
 struct InFlightSteps {
     allocating: bool,
@@ -154,8 +153,8 @@ pub(crate) struct Appender<D: Disk, A> {
     /// With a journal, `written` and `durable` may be stale here. [`Appender::watermarks`] returns
     /// the current values.
     watermarks: Watermarks,
-    /// A lower bound for new timestamps, which holds even if the batches that reached it were lost
-    /// or truncated.
+    /// A lower bound for new timestamps. It keeps timestamps increasing even if the batches with
+    /// the latest timestamps were lost or truncated.
     timestamp_floor_us: u64,
     /// The latest timestamp of any batch that a repair has restored.
     last_repaired_timestamp_us: u64,
@@ -173,7 +172,7 @@ pub(crate) struct Appender<D: Disk, A> {
     writes: WriteQueue<D::Bytes>,
     waiters: WaitQueues<A>,
     /// The end marks of batches that are appended but not written yet. A drain may record only the
-    /// end of the last batch in each window.
+    /// end of the last batch in each tail buffer.
     unwritten_batch_ends: VecDeque<Mark>,
     written: Mark,
     durable: Mark,
@@ -467,7 +466,7 @@ impl<D: Disk, A> Appender<D, A> {
         }
     }
 
-    /// Marks a step of [`InFlightSteps`] as finished. After a panic, the step's panic guard may
+    /// Clears one flag of [`InFlightOperations`]. After a panic, the operation's panic guard may
     /// already have done so.
     #[track_caller]
     fn end_step(&mut self, step: fn(&mut InFlightSteps) -> &mut bool) {
@@ -518,8 +517,8 @@ impl<D: Disk, A> Appender<D, A> {
         let Some(to) = self.preallocation.allocation_in_advance(self.tail.end()) else {
             return StepResult::Blocked;
         };
-        // Do not allocate ahead while the log ends in the journal. Only drains write to the segment
-        // then, and no append waits for a drain's allocation.
+        // Do not allocate ahead while new batches go to the journal. Only drains write to the
+        // segment then, and they can allocate on demand without delaying any append.
         if self.in_flight.allocating || !self.lifecycle.is_open() || self.ends_in_journal() {
             return StepResult::Blocked;
         }
@@ -528,8 +527,8 @@ impl<D: Disk, A> Appender<D, A> {
     }
 
     fn is_partial_write_due(&self) -> bool {
-        // If a single batch is awaited, its end can be written while its beginning is still in
-        // flight.
+        // If a request waits for the only unwritten batch, the buffer with the end of that batch
+        // can be written while the write of its beginning is still in flight.
         let is_single_awaited_batch = self.unwritten_batch_ends.len() == 1
             && self.current_batch.is_none()
             && self.pending_requests.is_empty()

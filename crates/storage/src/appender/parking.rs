@@ -1,5 +1,5 @@
-//! Parking: an idle appender's file may be closed to save file descriptors. It is reopened before
-//! the next batch is stamped or synced.
+//! An idle appender's file may be closed to save file descriptors. It is reopened before the next
+//! batch is appended to it, and before the next sync.
 
 use std::sync::Arc;
 
@@ -22,10 +22,12 @@ impl<D: Disk, A> Appender<D, A> {
     /// Whether the appender can do without its file handle until the next request arrives.
     pub(crate) fn is_idle(&self) -> bool {
         let is_closing = !self.lifecycle.is_open();
-        // A partition that waits for journal space counts as idle, because the drain that frees the
-        // space may need its handle.
+        // A partition that waits for journal space counts as idle. The number of open files is
+        // limited, so the drain that would free the space may have to wait until this file is
+        // closed.
         let awaits_journal = self.is_in_mode(JournalMode::AwaitsSpace);
-        // A drain or a roll that a fault has interrupted never ends.
+        // A drain or a roll that a fault has interrupted never ends, so it must not keep the file
+        // open.
         let is_in_progress =
             self.fault.is_none() && (self.is_draining() || self.roll.blocks_appends());
         (self.pending_requests.is_empty() || awaits_journal)

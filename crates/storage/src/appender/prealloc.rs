@@ -97,7 +97,8 @@ impl Preallocation {
     pub(crate) fn allocation_in_advance(&self, end: u64) -> Option<u64> {
         let left = self.allocated_bytes.saturating_sub(end);
         let grown = self.step > STEP_BYTES_MIN;
-        // `step / 8` is half of the previous step.
+        // Allocate when less than half of the previous step is left. Steps grow fourfold, so that
+        // is `step_bytes / 8`.
         let wanted = grown && !self.is_disk_full && left < self.step / 8;
         (wanted && self.allocated_bytes < self.segment_bytes).then(|| self.target_len(end))
     }

@@ -26,14 +26,16 @@ const BURST_US: u64 = 5_000;
 /// microseconds.
 const JOURNAL_BYPASS_US: u64 = 1_000_000;
 /// At or above this mean batch length, a direct segment write costs less than writing the batch
-/// twice and syncing the journal. `Durable` appends are exempt, because they need a sync anyway.
-/// The limit doubles for `Written` appends, whose writes cannot wait for further batches.
+/// twice (to the journal, then to the segment) and syncing the journal. The limit does not apply to
+/// `Durable` appends, because they need a sync anyway. It doubles for `Written` appends, whose
+/// direct writes cost more because they cannot be delayed to combine several batches.
 const SMALL_BATCH_BYTES: usize = 8 << 10;
 
 /// The recent arrival pattern of a partition's batches.
 #[derive(Default)]
 pub(super) struct TrafficStats {
-    /// The last period in which the journal counted this partition as active.
+    /// The number of the last period in which this partition was counted. The journal counts the
+    /// active partitions in each period, and uses this to count each only once.
     last_active_period: u64,
     burst_start_us: u64,
     bypass_start_us: Option<u64>,
@@ -136,7 +138,8 @@ impl<D: Disk, A> Appender<D, A> {
         offer: impl FnOnce(u64, bool, &mut u64) -> OfferResult,
     ) -> OfferResult {
         let limit = if ack == Ack::Written { 2 * SMALL_BATCH_BYTES } else { SMALL_BATCH_BYTES };
-        // The margin keeps a partition near the limit from switching back and forth.
+        // Hysteresis: the limit is a quarter higher for a partition that already uses the journal,
+        // so that it does not keep switching between the journal and the segment.
         let small_batch_bytes = limit + if self.ends_in_journal() { limit / 4 } else { 0 };
         let is_durable = self.effective_ack(ack) == Ack::Durable;
         match self.journaling.as_mut().map(|journaling| &mut journaling.traffic) {
@@ -224,8 +227,9 @@ impl<D: Disk, A> Appender<D, A> {
         let journaling = self.journaling();
         match offer {
             OfferResult::Decline => Route::Segment,
-            // A backlog must have no gap. The old backlog precedes batches that went directly to
-            // the segment, so it must be drained before a new batch is journaled.
+            // A backlog must hold consecutive offsets. Batches went directly to the segment after
+            // those in the current backlog, so that backlog must be drained before a new batch is
+            // journaled.
             _ if !ends_in_journal && journaling.backlog.borrow().first().is_some() => {
                 match std::mem::replace(&mut journaling.is_drain_requested, true) {
                     true => Route::Segment,

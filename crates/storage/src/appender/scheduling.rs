@@ -1,5 +1,5 @@
-//! The appender's interface to the I/O scheduler. It chooses the I/O class of each write, and grows
-//! a window while the device is congested.
+//! The appender's interface to the I/O scheduler. It chooses the I/O class of each write, and
+//! enlarges the tail buffer while the device is congested.
 
 use std::ops::Range;
 
@@ -61,8 +61,8 @@ impl<D: Disk, A> Appender<D, A> {
         context.scheduler.may_write(request, self.unwritten_bytes()).then_some(request)
     }
 
-    /// Moves a full window into a larger buffer that has space for `more` bytes, if that is cheaper
-    /// than writing it. Returns whether it did.
+    /// Replaces the full tail buffer with a larger one that has space for `more` bytes, if that
+    /// copy is cheaper than an additional write. Returns whether it did.
     pub(super) fn grow_window(&mut self, context: &StepContext<'_, D>, more: usize) -> bool {
         let buffer_len = self.tail.buffer_len();
         let wanted = (buffer_len + more)

@@ -1,9 +1,9 @@
-//! Chooses the length of the tail's next window (its write buffer). A full window becomes one
-//! write, so this determines the size and alignment of writes.
+//! Chooses the length of the next tail buffer. A full buffer becomes one write, so this determines
+//! the size and alignment of writes.
 //!
-//! - Batches that arrive together should share a write. A window is therefore as large as the last
-//!   burst, which is the number of bytes between the last two partial writes.
-//! - A continuous stream benefits from long writes, so a full window is followed by a window of
+//! - Batches that arrive together should share a write. A buffer is therefore as large as the last
+//!   burst, which is the number of bytes between the last two writes of partly filled buffers.
+//! - A continuous stream benefits from long writes, so a full buffer is followed by a buffer of
 //!   twice its length.
 //! - Writes of the maximum length end at multiples of that length in the file, so that they do not
 //!   straddle the stripes, erase blocks or large pages of the underlying storage.
@@ -22,11 +22,11 @@ const SPECULATION_FLUSH_AFTER_MAX: Duration = Duration::from_millis(20);
 pub(super) struct WindowSizing {
     max_write_bytes: usize,
     max_burst_bytes: u64,
-    /// The bytes queued for writing since the last partial window.
+    /// The bytes queued for writing since a partly filled buffer was last queued.
     current_burst_bytes: u64,
-    /// The number of new bytes that the next window is expected to hold; 0 after a full window.
+    /// The number of new bytes that the next buffer is expected to hold; 0 after a full buffer.
     expected_burst_bytes: usize,
-    /// Twice the length of the last window if it was full, and otherwise 0.
+    /// Twice the length of the last buffer if it was full, and otherwise 0.
     doubled_window_bytes: usize,
 }
 
@@ -44,8 +44,8 @@ impl WindowSizing {
         }
     }
 
-    /// Records that a window with `new_bytes` of new data, in a buffer of `buffer_len` bytes, was
-    /// queued for writing.
+    /// Records that a buffer of `buffer_len` bytes, with `new_bytes` of new data, was queued for
+    /// writing.
     pub(super) fn record_window(&mut self, new_bytes: u64, buffer_len: usize, was_full: bool) {
         self.current_burst_bytes += new_bytes;
         (self.expected_burst_bytes, self.doubled_window_bytes) = match was_full {
@@ -63,9 +63,9 @@ impl WindowSizing {
         self.max_write_bytes.min(limit)
     }
 
-    /// Returns the buffer length for a window at position `start`, and how much of that buffer the
-    /// window may use. The window begins with `carry` bytes of the last partial block, and
-    /// `waiting_bytes` are waiting to be copied.
+    /// Returns the length of the tail buffer that begins at file position `start`, and how much of
+    /// it may be filled. The buffer begins with the `partial_block_len` bytes of the file's last,
+    /// partial block, and `waiting_bytes` are waiting to be copied into it.
     pub(super) fn next_window_size(
         &self,
         start: u64,

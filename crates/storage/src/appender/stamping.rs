@@ -38,9 +38,10 @@ impl<D: Disk, A> Appender<D, A> {
         }
     }
 
-    /// Turns a conditional append at the front of the queue into a flush if it would get the wrong
-    /// offset. A producer treats the conflict as proof that its earlier attempt is stored, so the
-    /// conflict must not be reported before the log has reached the requested level.
+    /// If the conditional append at the front of the queue would get the wrong offset, turns it
+    /// into a flush that reports the conflict on completion. A producer that retries an append
+    /// treats a conflict as proof that its earlier attempt is stored, so the conflict must not be
+    /// reported before the log has reached the requested durability level.
     pub(super) fn check_conditional_append(&mut self) {
         let end = self.watermarks.appended();
         let conflicts = |request: &mut PendingRequest<A>| matches!(request, PendingRequest::Append { batch, .. } if !batch.allows_offset(end));
@@ -158,8 +159,8 @@ impl<D: Disk, A> Appender<D, A> {
         StepResult::Progressed
     }
 
-    /// Opens a window for the `left` remaining bytes of the current batch, and for the batches
-    /// after it. Returns false if no buffer is available.
+    /// Allocates a tail buffer for the `left` remaining bytes of the current batch, and for the
+    /// batches after it. Returns false if no buffer is available.
     fn open_window(&mut self, context: &StepContext<'_, D>, left: usize) -> bool {
         let (start, carry) = (align_down(self.tail.end()), self.tail.partial_block_len());
         let waiting_bytes = left.max(self.uncopied_bytes()) + self.pending_bytes;
@@ -178,7 +179,7 @@ impl<D: Disk, A> Appender<D, A> {
                     self.tail.open_window(buf, usable);
                     return true;
                 }
-                // Buffers are scarce, but a smaller window still makes progress.
+                // Memory is scarce, but a smaller buffer still allows progress.
                 None if capacity > BLOCK => capacity /= 2,
                 // The batch may be larger than the buffer pool. Evicting its written parts frees
                 // buffers.
@@ -188,10 +189,12 @@ impl<D: Disk, A> Appender<D, A> {
         }
     }
 
-    /// Evicts this partition's written chunks from the tail cache, including chunks in which the
-    /// current batch begins, and returns whether there were any. It evicts nothing until all
-    /// appended batches are written, because a poll may have served a batch that begins in such a
-    /// chunk and whose end is still in flight.
+    /// Evicts this partition's written buffers (chunks) from the tail cache, including those that
+    /// hold the beginning of the current batch. Returns whether there were any.
+    ///
+    /// Nothing is evicted until all appended batches are written. A batch whose end is still being
+    /// written is already visible to polls, but cannot be read from the disk, so the chunk with its
+    /// beginning must stay cached.
     fn evict_written_chunks(&self, context: &StepContext<'_, D>) -> bool {
         if self.written.position < self.appended.position {
             return false;

@@ -84,8 +84,8 @@ pub(super) enum JournalMode {
     Replay,
     /// Batches go through the request queue, where each is routed.
     Queued,
-    /// Batches bypass the queue. This requires that the log ends in the journal, the queue is empty
-    /// and nothing has failed.
+    /// Batches bypass the request queue. This requires that the last batch went to the journal, the
+    /// queue is empty and nothing has failed.
     FastPath,
     /// The next batch waits for free space in the journal.
     AwaitsSpace,

@@ -42,8 +42,9 @@ impl<D: Disk, A> Appender<D, A> {
         self.config.segment_bytes.saturating_sub(self.tail.end())
     }
 
-    /// Whether an early sync is due. A device flush slows down concurrent writes, so a burst is
-    /// first synced when it has filled a third of the segment.
+    /// Whether an early sync is due. A device flush slows down concurrent writes, so a sync starts
+    /// only when the unsynced bytes reach half of the segment's remaining space. For the first
+    /// sync, that is when a third of the segment is filled.
     pub(super) fn is_sync_ahead_due(&self) -> bool {
         let unsynced = self.written.position.saturating_sub(self.durable.position);
         let is_growing = self.lifecycle.is_open() && !self.roll.blocks_appends();

@@ -39,8 +39,8 @@ impl<D: Disk, A> Appender<D, A> {
     }
 
     pub(super) fn is_sync_due(&self, has_file: bool) -> bool {
-        // A sync that started now would not cover any waiting request, so a second sync would have
-        // to follow.
+        // True if the data that the first waiter needs is not written yet. A sync that started now
+        // would then satisfy no waiter, and a second sync would have to follow.
         let is_early = self.waiters.lowest_awaited_durable_offset() > self.written.next_offset;
         let is_wanted = (self.waiters.highest_awaited_durable_offset() > self.durable.next_offset
             && !is_early)

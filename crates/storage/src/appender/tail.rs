@@ -1,11 +1,11 @@
-//! The tail buffer, which holds the end of the log in memory. It is one open buffer over a
-//! block-aligned range of the active file, called the *window*.
+//! The tail buffer, which holds the end of the log in memory. It covers a block-aligned range of
+//! the active file.
 //!
-//! Blocks are 4096 bytes and batches are not aligned, so the last, partial block (the *carry*) is
-//! kept and rewritten with the bytes that follow. For example, with 4,094 bytes in the log, a batch
-//! of 10 bytes touches two blocks. The window opens at 0 and begins with a copy of the 4,094 bytes
-//! that are already in the file. The write covers 0..8192, with 4,088 zeros after byte 4,104. The
-//! new carry is the 8 bytes of the second block.
+//! Blocks are 4096 bytes and batches are not aligned, so the last, partial block is kept and
+//! rewritten with the bytes that follow. For example, with 4,094 bytes in the log, a batch of 10
+//! bytes touches two blocks. The buffer starts at position 0, with a copy of the 4,094 bytes that
+//! are already in the file. The write covers 0..8192, with 4,088 zeros after byte 4,104. The 8
+//! bytes in the second block are kept for the next write.
 
 use corelog_io::{BLOCK, Buf, align_down, align_up};
 
@@ -19,7 +19,7 @@ pub(crate) struct Tail<B> {
     window: Option<Window<B>>,
     /// The logical end of the segment, where the next byte is appended.
     end: u64,
-    /// The first position that is not part of a write yet; `dispatched_end <= end`.
+    /// The first position that is not part of a write yet. It is at most `end_position`.
     dispatched_end: u64,
     /// The partial last block: the bytes from the last block boundary up to `dispatched_end`. An
     /// idle partition keeps only these bytes, and no buffer.
@@ -33,8 +33,8 @@ struct Window<B> {
     capacity: usize,
 }
 
-/// A buffer that was taken from the tail, to be written at position `start`. The range `from..end`
-/// holds the new bytes.
+/// A buffer that was taken from the tail, to be written at `start_position`. The range
+/// `new_data_position..end_position` holds the new bytes.
 pub(crate) struct TailWrite<S> {
     pub(crate) bytes: S,
     pub(crate) start: u64,
@@ -68,7 +68,7 @@ impl<B: Buf> Tail<B> {
         self.end > self.dispatched_end
     }
 
-    /// Bytes that fit before the window is full; 0 without a window.
+    /// Bytes that fit before the buffer is full; 0 without a buffer.
     pub(crate) fn free_bytes(&self) -> usize {
         match &self.window {
             Some(window) => window.capacity - (self.end - window.start) as usize,
@@ -76,19 +76,19 @@ impl<B: Buf> Tail<B> {
         }
     }
 
-    /// Whether a window is open and full, so that no more bytes can be copied into it.
+    /// Whether there is a buffer, and no more bytes can be copied into it.
     pub(crate) fn is_full(&self) -> bool {
         self.window.is_some() && self.free_bytes() == 0
     }
 
-    /// The length of the partial last block, with which a new window would begin.
+    /// The length of the partial last block, with which a new buffer would begin.
     pub(crate) fn partial_block_len(&self) -> usize {
         (self.end - align_down(self.end)) as usize
     }
 
-    /// Opens a window in `buf`, starting at the block that contains the logical end. The window
-    /// uses at most `usable` bytes, which must be whole blocks. The tail must not be dirty. An open
-    /// window without new bytes is replaced.
+    /// Makes `buf` the tail buffer, starting at the block that contains the logical end. At most
+    /// `usable` bytes of it are used, which must be whole blocks. Any previous buffer is replaced,
+    /// and must hold no new bytes.
     pub(crate) fn open_window(&mut self, mut buf: B, usable: usize) {
         assert!(!self.is_dirty(), "a window with undispatched bytes cannot be replaced");
         let (start, carry) = (align_down(self.end), self.partial_block_len());
@@ -98,12 +98,13 @@ impl<B: Buf> Tail<B> {
         self.window = Some(Window { buf, start, capacity });
     }
 
-    /// The length of the window's buffer; 0 without a window.
+    /// The length of the buffer; 0 if there is none.
     pub(crate) fn buffer_len(&self) -> usize {
         self.window.as_ref().map_or(0, |window| window.buf.as_ref().len())
     }
 
-    /// Moves the window into the longer buffer `buf`, and returns the number of bytes copied.
+    /// Moves the buffered bytes into the longer buffer `buf`, and returns the number of bytes
+    /// copied.
     pub(crate) fn grow(&mut self, mut buf: B) -> usize {
         let window = self.window.as_mut().expect("only an open window grows");
         let used = (self.end - window.start) as usize;
@@ -143,8 +144,8 @@ impl<B: Buf> Tail<B> {
         }
     }
 
-    /// Takes the window for writing, padded with zeros to a block boundary, and keeps the partial
-    /// last block as the carry. Returns `None` if there are no new bytes.
+    /// Takes the buffer for writing, padded with zeros to a block boundary, and keeps a copy of the
+    /// partial last block for the next buffer. Returns `None` if there are no new bytes.
     pub(crate) fn take_write(&mut self) -> Option<TailWrite<B::Bytes>> {
         if !self.is_dirty() {
             return None;
@@ -164,17 +165,17 @@ impl<B: Buf> Tail<B> {
         Some(write)
     }
 
-    /// Frees the carry's unused capacity.
+    /// Frees the unused capacity of `partial_block`.
     pub(crate) fn shrink(&mut self) {
         self.partial_block = self.partial_block.to_vec();
     }
 
-    /// Frees the window even if it has new bytes, which are then never written or read.
+    /// Frees the buffer even if it has new bytes, which are then never written or read.
     pub(crate) fn discard_window(&mut self) {
         self.window = None;
     }
 
-    /// Frees the window if it has no new bytes.
+    /// Frees the buffer if it has no new bytes.
     pub(crate) fn release_if_clean(&mut self) {
         if !self.is_dirty() {
             self.window = None;

@@ -63,7 +63,8 @@ fn required_preconditions() -> [(Operation, Vec<Precondition>); Retain as usize 
         (Fetch, vec![Running, StoreReachable]),
         (LongRead, vec![Running]),
         (Maintain, writing(&[Running])),
-        // Rule 1: delete or assign offsets only if the partition's state is known to be current.
+        // Rule 1: delete data, or assign offsets, only if the partition's state is known to be up
+        // to date.
         (Append, writing(&[OffsetsKnown, NextOffsetUnused])),
         (Trim, writing(&[NotSuperseded])),
         (Retain, writing(&[NotSuperseded, ComparedWithBucket, OffsetsKnown])),
@@ -72,15 +73,16 @@ fn required_preconditions() -> [(Operation, Vec<Precondition>); Retain as usize 
             Ready,
             writing(&[Running, OffsetsKnown, NextOffsetUnused, NotSuperseded, ReplicaComplete]),
         ),
-        // Rule 3: accept no loss while another copy may exist. The search for losses also checks
-        // the other copies of each range.
+        // Rule 3: accept no loss while another copy may exist. In addition to these preconditions,
+        // the code that lists lost ranges looks for each range in the other copies.
         (ConfirmLoss, vec![Running, FilesAtTheirPaths, ComparedWithBucket]),
         (
             AcceptLoss,
             vec![Running, FilesAtTheirPaths, ComparedWithBucket, NotSuperseded, DiskWritable],
         ),
-        // Rule 4: a result is complete, or fails. After a lost journal, a backup saves the rest and
-        // then reports what is missing.
+        // Rule 4: a backup or a hand-over includes every message, or fails. A backup does not
+        // require `JournalIntact`: it saves the remaining messages and then reports which are
+        // missing.
         (Backup, vec![Open, FilesAtTheirPaths, DirectoryIntact, OffsetsKnown, ReplicaComplete]),
         (
             HandOver,

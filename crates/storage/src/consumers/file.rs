@@ -69,8 +69,8 @@ pub(crate) struct OffsetFileListing {
     is_retry: bool,
     /// Whether [`CONSUMERS_FILE`] exists.
     pub(crate) has_offsets_file: bool,
-    /// Whether [`CONSUMERS_TEMPORARY_FILE`] exists. If so, the name of the offsets file may not be
-    /// durable.
+    /// Whether [`CONSUMERS_TEMPORARY_FILE`] exists. If so, a replacement of the offsets file may
+    /// have failed, and the file's directory entry may not be durable.
     pub(crate) has_temporary_file: bool,
     /// Whether [`CONSUMERS_PARTIAL_MARKER`] exists.
     pub(crate) has_partial_marker: bool,
@@ -294,14 +294,15 @@ impl OffsetsFile {
         };
         if let Err(error) = write_temporary.await {
             if self.slot_len > 0 {
-                // The old file stays in use. A leftover temporary file would make the next startup
-                // replace it.
+                // The old file stays in use. Remove the temporary file, because the next startup
+                // would take it as a sign of a failed rename, and needlessly recreate the offsets
+                // file.
                 dir.remove_incomplete(CONSUMERS_TEMPORARY_FILE).await;
             }
             return Err(error);
         }
-        // If the rename or its sync fails, it is unknown whether the name refers to the old or the
-        // new file, and so how long the slots are.
+        // If the rename or its sync fails, the name may refer to either the old or the new file.
+        // Their slot lengths may differ, so no slot could safely be overwritten.
         self.abandon_file();
         dir.rename(CONSUMERS_TEMPORARY_FILE, CONSUMERS_FILE).await?;
         dir.leave_marker_on_error(dir.sync().await, CONSUMERS_TEMPORARY_FILE).await?;

@@ -71,8 +71,8 @@ struct OffsetsState {
 }
 
 impl ConsumerOffsets {
-    /// Creates the offsets from those loaded at startup, for a log that ends at `end`. Also returns
-    /// whether they must be stored before the log is used.
+    /// Creates the offsets from those loaded at startup, for a log that ends at `initial_log_end`.
+    /// Also returns whether they must be stored before the log is used.
     pub(crate) fn new(
         loaded: LoadedOffsets,
         file: OffsetsFile,

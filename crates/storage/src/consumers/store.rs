@@ -209,8 +209,8 @@ impl<O: OffsetsOwner> OffsetWriter<O> {
         OffsetWriter { owner: Rc::clone(owner), file: std::mem::take(&mut state.file) }
     }
 
-    /// Writes `entries`. A new file would hide that offsets were lost, so a marker file records the
-    /// loss until the offsets have been restored.
+    /// Writes `entries`. While lost offsets have yet to be restored from the bucket, the new file
+    /// would look complete to the next startup, so a marker file records that it is not.
     async fn write(&mut self, entries: Vec<OffsetEntry>) -> Result<(), IoError> {
         let (dir, state) = (self.owner.dir(), &self.owner.consumers().state);
         let (is_partial, is_marked) =

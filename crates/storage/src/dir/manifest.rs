@@ -3,8 +3,9 @@
 //!
 //! An ordinary advance of the mark writes one slot, because the mark is allowed to lag. A close and
 //! every other change write both slots, so that damage to one slot cannot undo them. The second
-//! slot is written only after the first is durable. Slots that differ by more than an advance are
-//! *unsettled*: the values read from them may not be durable.
+//! slot is written only after the first is durable. Slots that differ by more than an advance of
+//! the mark are *inconsistent*: a change may have been interrupted, so the values read from them
+//! may not be durable.
 
 use corelog_format::{Manifest, ManifestError, Mark, SLOT_LEN, Slot, TieredManifest};
 use corelog_io::{Buf, File, IoError, Open, Platform, found};
@@ -75,8 +76,9 @@ impl ManifestBounds {
         }
     }
 
-    /// Whether these bounds equal `older`, or differ only by an ordinary advance of the mark. A
-    /// mark at the start of a segment is not an ordinary advance, because it may follow a gap.
+    /// Whether these bounds equal `older`, or differ only in that the durable mark has advanced
+    /// over appended batches. A mark at the start of a segment does not count as such an advance,
+    /// because it may have jumped over a gap in the offsets.
     fn equals_or_advances(self, older: ManifestBounds) -> bool {
         let is_ahead = self.mark.position > 0 && self.mark.next_offset > older.mark.next_offset;
         self == older || (is_ahead && self == ManifestBounds { mark: self.mark, ..older })
@@ -227,7 +229,8 @@ impl<P: Platform> PartitionDir<P> {
         Ok(())
     }
 
-    /// Copies the last advance to the other slot, so that damage to one slot cannot move the mark back.
+    /// Copies the latest durable mark to the older slot, so that damage to one slot cannot move the
+    /// mark back.
     pub(crate) async fn mirror_mark(&self, manifest: &mut ManifestState) -> Result<(), IoError> {
         if manifest.is_older_slot_stale && manifest.is_settled {
             if !manifest.is_advance_durable {

@@ -2,7 +2,7 @@
 //! syncs it, or stores its manifest.
 //!
 //! A failed sync of a directory may have dropped any pending change, and no later sync covers such
-//! a change. The first failure is therefore latched: it poisons the partition, and every later
+//! a change. The first failure is therefore permanent: it poisons the partition, and every later
 //! change is refused.
 
 mod files;
@@ -65,7 +65,7 @@ impl<P: Platform> PartitionDir<P> {
         }
     }
 
-    /// Returns the latched failure, if there is one.
+    /// Returns the first recorded failure, if there is one.
     pub(crate) fn check_not_failed(&self) -> Result<(), IoError> {
         self.failure.get().map_or(Ok(()), |error| Err(error.duplicate()))
     }
@@ -87,11 +87,12 @@ impl<P: Platform> PartitionDir<P> {
         self.check_not_failed()?;
         let synced = self.disk().sync_dir(folder).await;
         // A failure to open the folder loses no changes, so only a failure of the sync itself is
-        // latched.
+        // recorded as permanent.
         if let Some(error) = synced.as_ref().err().filter(|error| error.op == IoOp::SyncDir) {
             self.latch_failure(error);
         }
-        // A concurrent sync may have failed with the same changes pending.
+        // Check again, because a concurrent sync may have failed and dropped the changes that this
+        // sync was meant to make durable.
         synced.and(self.check_not_failed())
     }
 

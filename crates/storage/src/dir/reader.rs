@@ -34,8 +34,8 @@ impl<'a, P: Platform> DirReader<'a, P> {
         self.dir.shared.open(&self.dir.path(name), Open::default()).await
     }
 
-    /// Opens and locks a segment. The file is writable only because recovery's executor and the
-    /// appender later take over the locked handle.
+    /// Opens and locks a segment. The file is writable only because the same locked handle is later
+    /// used to apply the recovery plan, and then to append.
     pub(crate) async fn lock(&self, segment: u64, dsync: bool) -> Result<FileOf<P>, IoError> {
         self.dir.lock_segment(segment, dsync).await
     }

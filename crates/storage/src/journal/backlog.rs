@@ -1,4 +1,5 @@
-//! A partition's journaled batches, kept on the heap until they are below its stored mark.
+//! A partition's journaled batches, kept in memory until they are in a segment and below the
+//! durable mark in the manifest.
 
 use std::collections::VecDeque;
 use std::collections::vec_deque::Iter;
@@ -13,7 +14,8 @@ pub(crate) struct BacklogEntry {
     pub(crate) base_offset: u64,
     pub(crate) base_timestamp: u64,
     pub(crate) message_count: u32,
-    /// The position in the journal's ring of the group that contains the batch.
+    /// The position in the journal's ring of the group (the records written together) that contains
+    /// the batch.
     pub(crate) position: u64,
     /// Whether the batch was recovered from a position after a torn write, so that its predecessors
     /// may be missing.

@@ -1,8 +1,9 @@
 //! Measures whether the journal would cost the device less than segment writes. No I/O.
 //!
-//! The model counts the writes that each route would need, so its result does not depend on the
-//! route that is in use. Batches share a write if they arrive within `flush_after`, or within a
-//! write's latency if they are awaited.
+//! The model counts the writes that would be needed with the journal and without it, so its result
+//! does not depend on which is in use. It assumes that batches share a write if they arrive within
+//! `flush_after` of each other. For *awaited* batches, whose acknowledgement waits for the write,
+//! that time is the latency of one write.
 
 use std::time::Duration;
 
@@ -11,9 +12,9 @@ use crate::resources::scheduler::DeviceCapacity;
 const PERIOD_US: u64 = 100_000;
 /// With fewer segment writes per period than this, no device is loaded enough to need the journal.
 const WRITES_PER_PERIOD_MIN: f64 = 25.0;
-/// The minimum number of segment writes that one journal write must replace.
-/// `PARALLEL_WRITE_RATIO_MIN` applies instead to awaited writes on a fast device, which runs them
-/// in parallel.
+/// The minimum number of segment writes that one journal write must replace. The second, higher
+/// minimum applies if acknowledgements wait for the writes and the device is fast, because such a
+/// device runs the segment writes in parallel.
 const WRITE_RATIO_MIN: f64 = 1.4;
 const PARALLEL_WRITE_RATIO_MIN: f64 = 4.0;
 /// A device is short of IOPS if it gives a shard fewer than this.
@@ -23,12 +24,14 @@ const LOW_IOPS: f64 = 5_000.0;
 const BANDWIDTH_EFFICIENCY: f64 = 0.35;
 /// Bytes per second that a shard is assumed to get until that is measured.
 const ASSUMED_BANDWIDTH: f64 = 80e6;
-/// The mean length of segment writes below which the journal is cheaper, if the device has spare
-/// bandwidth. Otherwise `TINY_WRITE_BYTES` applies, if the device has spare IOPS.
+/// The journal is cheaper if segment writes would on average be shorter than `SMALL_WRITE_BYTES`
+/// and the device has spare bandwidth. On a device that has spare IOPS but no spare bandwidth, they
+/// must be shorter than `TINY_WRITE_BYTES`.
 const SMALL_WRITE_BYTES: f64 = 16_384.0;
 const TINY_WRITE_BYTES: f64 = 8_192.0;
-/// The hysteresis factor for the thresholds while the journal is in use. Switching the route costs
-/// each partition a sync or a drain.
+/// The factor by which the thresholds favour the journal while it is in use. This avoids frequent
+/// switches between the journal and direct segment writes, each of which costs every partition a
+/// sync or a drain.
 const HYSTERESIS: f64 = 1.2;
 /// The number of periods for which the journal stays in use without being cheaper. A period in
 /// which it is more expensive counts as ten.
@@ -36,7 +39,7 @@ const GRACE_PERIODS: u64 = 100;
 /// The journal's file is worth creating once the journal would have saved this many writes.
 const SAVED_WRITES_MIN: u64 = 500;
 /// If a partition's batches are further apart than this many microseconds, each would need its own
-/// drain.
+/// drain, so the journal would save no writes.
 pub(super) const RARE_BATCH_GAP_US: u64 = 10_000_000;
 
 /// The arrival of a small batch, as input to the cost model.
@@ -81,8 +84,9 @@ impl BatchClassCosts {
         let bandwidth = device.bytes_per_second.unwrap_or(ASSUMED_BANDWIDTH);
         let rate = bytes * 1e6 / PERIOD_US as f64;
         let is_light = rate < margin * BANDWIDTH_EFFICIENCY * bandwidth.min(ASSUMED_BANDWIDTH);
-        // On a saturated device, buffered writes wait for about a period and grow meanwhile, so
-        // each partition needs only about one write per period.
+        // On a saturated device, a write that no request waits for is delayed by about one
+        // measurement period, and collects more batches meanwhile. Each partition then needs only
+        // about one write per period.
         let fewest_writes = if is_awaited { writes } else { self.counts.partitions as f64 };
         let is_cheaper = match low_iops {
             _ if is_light && bytes <= margin * SMALL_WRITE_BYTES * writes => true,
@@ -98,8 +102,9 @@ impl BatchClassCosts {
         };
         let is_shared = margin * writes
             >= WRITES_PER_PERIOD_MIN.max(min_write_ratio * self.counts.journal_writes as f64);
-        // Backpressure can slow the load so much that its batches no longer appear to share journal
-        // writes.
+        // If segment writes saturate the device, backpressure can slow the producers so much that
+        // their batches seem too far apart to share journal writes. Detect this from the IOPS in
+        // use, so that the journal can still be chosen.
         let is_throttled = !is_awaited
             && fewest_writes >= PARALLEL_WRITE_RATIO_MIN
             && low_iops
@@ -144,7 +149,9 @@ impl CostModel {
         device: DeviceCapacity,
     ) -> bool {
         let (now_us, is_awaited) = (batch.now_us, batch.flush_after.is_none());
-        // A partition with both buffered and awaited batches must not switch back and forth.
+        // A partition that uses the journal stays there while the other class of batches favours
+        // it. Otherwise a partition with mixed acknowledgement levels would keep switching between
+        // the journal and its segment.
         let stays =
             batch.follows_journaled && self.0[usize::from(!is_awaited)].remaining_periods > 0;
         let (class, period) = (&mut self.0[usize::from(is_awaited)], now_us / PERIOD_US);

@@ -14,8 +14,9 @@ use super::{Journal, JournalCore, JournalNotice, JournaledPartition};
 use crate::batch::Ack;
 use crate::resources::scheduler::{SyncableLog, TimedSyncGuard, UnsyncedAge};
 
-/// The journal's tick syncs written groups every second. The sync timer is needed only for a
-/// shorter interval or a long `flush_after`.
+/// The journal already syncs its written records once a second. The shard's sync timer, which uses
+/// this trait, matters only if the configured sync interval is shorter, or if a long `flush_after`
+/// keeps records unwritten.
 impl<P: Platform> SyncableLog for JournalCore<P> {
     fn age(&self) -> &UnsyncedAge {
         &self.unsynced_age

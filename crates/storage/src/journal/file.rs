@@ -1,4 +1,5 @@
-//! The journal's file: creation, and the writes of groups and of the head.
+//! The journal's file. This creates it, and writes groups of records and the *head*: the file
+//! header that stores where the live records start.
 
 use std::cell::Cell;
 use std::io;

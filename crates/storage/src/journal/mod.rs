@@ -16,14 +16,14 @@
 //! | --- | --- |
 //! | `backlog`, `arena` | a partition's journaled batches, and their memory |
 //! | `ring` | groups of records, and the written and synced positions; no I/O |
-//! | `overlap` | whether a durable group waits for more records |
+//! | `write_overlap` | whether a group of durable appends waits for more records |
 //! | `cost` | whether batches are cheaper in the journal than in their segments |
 //! | `pins` | which partition still needs which part of the ring |
 //! | `state` | decides the next step: admission, writes, syncs, drains; no I/O |
 //! | `driver` | carries out those steps |
-//! | `file` | creates the file and stores its head |
+//! | `file` | creates the file and stores its head (the file header) |
 //! | `recovered` | reads the file of an earlier run |
-//! | `removal` | detects that the file is no longer at its path |
+//! | `removal_detection` | detects that the file is no longer at its path |
 //! | `salvage` | finds the batches that follow a damaged header |
 
 mod arena;
@@ -325,9 +325,10 @@ impl<P: Platform> Journal<P> {
     }
 
     /// Returns whether the journal accepts a batch now. The first flag of `benefits` is true if the
-    /// batch counts towards `direct_partitions`, and the second is the result of
-    /// [`Journal::is_cheaper`]. `last_active_period` is state that the partition keeps between
-    /// calls, initially 0.
+    /// batch is small or durable, so that its partition counts towards the threshold
+    /// [`JournalConfig::direct_partitions`]. The second is the result of
+    /// [`Journal::record_batch_and_check_if_cheaper`]. `last_active_period` is state that the
+    /// partition keeps between calls, initially 0.
     pub(crate) fn offer(
         &self,
         now_us: u64,
@@ -396,13 +397,15 @@ impl<P: Platform> Journal<P> {
         }
     }
 
-    /// Releases a partition's batches below `next_offset`, which its stored mark has reached.
+    /// Releases a partition's batches below `next_offset`, which the durable mark in its manifest
+    /// has reached.
     pub(crate) fn release(&self, incarnation: u64, next_offset: u64) {
         self.core.state.borrow_mut().release(incarnation, next_offset);
         self.core.run_steps();
     }
 
-    /// Whether the partition's replay was marked with [`Replay::forked`]. This clears the flag.
+    /// Whether the partition must record that it assigns the offsets of lost messages again (see
+    /// [`Replay::forked`]). This clears the flag.
     pub(crate) fn take_fork_flag(&self, incarnation: u64) -> bool {
         self.core.state.borrow_mut().pins.pending_forks.remove(&incarnation)
     }

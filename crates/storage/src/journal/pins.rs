@@ -33,7 +33,8 @@ struct RegisteredBacklog {
 #[derive(Default)]
 pub(super) struct Pins {
     backlogs: HashMap<u64, RegisteredBacklog>,
-    /// Position and incarnation of every pin.
+    /// One *pin* per partition: the ring position of its oldest undrained batch, and its
+    /// incarnation.
     by_position: BTreeSet<(u64, u64)>,
     /// The pins whose partitions have not been requested to drain yet.
     without_drain_request: BTreeSet<(u64, u64)>,

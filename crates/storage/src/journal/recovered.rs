@@ -79,9 +79,10 @@ pub struct Recovered {
 }
 
 impl Recovered {
-    /// Whether the loss may include the last batches of this partition, assuming that it used this
-    /// journal. If the partition has a record after the loss, its offsets show exactly what was
-    /// lost. Call this before removing the partition's replay.
+    /// Whether the lost records may include the last batches of this partition, assuming that it
+    /// used this journal. Returns false if the partition has a record after the lost ones, because
+    /// a gap in its offsets then shows exactly what it has lost. Call this before removing the
+    /// partition's entry from `replays`.
     pub fn may_have_lost(&self, incarnation: u64) -> bool {
         let last = self.replays.get(&incarnation).and_then(|replay| replay.entries.last());
         self.loss.is_some() && last.is_none_or(|entry| entry.position < self.loss_end)
@@ -146,14 +147,15 @@ async fn read_opened_file<P: Platform>(
             Recovered::loss_error(path, format!("the journal is damaged at byte {at}"));
         recovered.loss_end = last.end;
     }
-    // A failed sync is not an error here. It matters only to a partition that cannot drain its
-    // batches to its segment either.
+    // A failed sync is not an error here, because replaying the batches into their segments makes
+    // them durable too. The failure matters only if that replay also fails.
     let is_synced = !is_read_only
         && rewrite_unsynced_records(shared, file, path, &head, &scan, &ring).await.is_ok();
     let ring = Bytes::from(ring);
     for record in scan.records {
-        // If synced records were lost, a gap may belong to that loss rather than to a torn write,
-        // so its offsets must not be reused.
+        // Offsets lost to a torn write were never durable, and may be assigned again. If synced
+        // records were lost too, any gap might be part of that loss, so no record is treated as
+        // torn.
         let may_be_torn = record.position >= scan.torn_from && scan.lost.is_empty();
         if may_be_torn && !record.is_intact {
             continue;

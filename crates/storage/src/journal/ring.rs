@@ -1,8 +1,8 @@
 //! The journal's ring buffer. It collects records into groups, each of which is one write, and
 //! tracks the written and synced prefix of the groups. It does no I/O.
 //!
-//! `head.start <= written <= open_group.position` and `synced <= written`. All of these are
-//! positions of groups.
+//! `head.start <= written_position <= open_group.ring_position`, and `synced_position <=
+//! written_position`. Each of these is the position at which a group begins.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -223,9 +223,10 @@ impl Ring {
         self.write_target = self.write_target.max(position + 1);
     }
 
-    /// Whether the open group is awaited and all earlier groups are written, so that there is no
-    /// reason to collect more records. A group of only durable appends also waits until the earlier
-    /// groups are synced, because it then needs no separate sync.
+    /// Whether a write of the open group was requested and all earlier groups are written, so that
+    /// there is no reason to collect more records. A group of only durable appends also waits until
+    /// the earlier groups are synced, because it can then be written with `O_DSYNC` and needs no
+    /// separate sync.
     pub(super) fn should_close_group(&self) -> bool {
         let completed = if self.open_group.is_durable { self.synced } else { self.written };
         self.write_target > self.open_group.position

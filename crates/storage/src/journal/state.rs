@@ -6,9 +6,9 @@
 //! | over seven eighths | bytes are admitted in proportion to what drains release |
 //! | full | appends wait; if nothing is released for two seconds, they go to their segments |
 //!
-//! Partitions that are appended to round-robin all pin the oldest groups, so no space is freed
-//! until the last of them is drained. Admitting bytes gradually (pacing) spreads that wait over
-//! many appends.
+//! If partitions are appended to round-robin, each has a batch in the oldest part of the ring, so
+//! no space is freed until the last of them is drained. Admitting bytes gradually spreads that wait
+//! over many appends.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -39,10 +39,10 @@ pub(super) const TICK: Duration = Duration::from_secs(1);
 const STALL_TICKS: u32 = 3;
 /// A batch is drained after this many ticks at the latest.
 const BATCH_AGE_TICKS_MAX: usize = 600;
-/// An automatic journal drains a partition after it has been idle for between one and two times
-/// this many ticks.
+/// A journal that is enabled on demand drains a partition after the partition has been idle for
+/// between one and two times this many ticks.
 const IDLE_TICKS: usize = 10;
-/// The maximum pacing credit, in bytes.
+/// The most bytes of new batches that drains can allow in advance while the journal is nearly full.
 const PACING_CREDIT_MAX: i64 = 1 << 20;
 /// The length of an activity period, in microseconds. After a small batch, a partition counts as
 /// active for one to two periods.
@@ -90,8 +90,8 @@ enum JournalPhase {
     Closing,
 }
 
-/// The progress of a write that should overlap with the producers' next appends. Acknowledgements
-/// are delayed until it has been submitted to the device.
+/// The progress of submitting a write to the device. Acknowledgements of earlier writes are delayed
+/// until the submission, so that the device works while the acknowledged producers append again.
 #[derive(Default, PartialEq, Eq)]
 enum SubmitState {
     #[default]
@@ -137,7 +137,8 @@ pub(super) struct JournalState {
     arena: Arena,
     pub(super) overlap: OverlapEstimator,
     pub(super) progress: Rc<JournalProgress>,
-    /// Whether the journal is automatic, so that backlogs are drained when their traffic stops.
+    /// Whether `Journal::automate` was called. If so, backlogs are drained when their traffic
+    /// stops.
     pub(super) is_automatic: bool,
     /// The number of bytes that may wait to be written, based on the device's current speed.
     pub(super) unwritten_bytes_max: Option<u64>,
@@ -150,8 +151,8 @@ pub(super) struct JournalState {
     ring: Option<Ring>,
     phase: JournalPhase,
     in_flight: InFlightJournalSteps,
-    /// The error that stopped the journal. It is cleared once every backlog is drained and the
-    /// stored head has passed all records.
+    /// The error that stopped the journal. It is cleared once every backlog is drained, and the
+    /// start position stored in the file's head is beyond all records.
     fault: Option<Rc<IoError>>,
     /// The partitions that have yet to be notified of the fault.
     partitions_to_fail: VecDeque<JournalWaiter>,
@@ -290,8 +291,10 @@ impl JournalState {
     pub(super) fn release(&mut self, incarnation: u64, next_offset: u64) {
         let released = self.pins.release(incarnation, next_offset);
         let Some(ring) = self.ring.as_ref().filter(|_| released > 0) else { return };
-        // The free space has to last until the other backlogs are drained. The ratio of free to
-        // pinned bytes falls as the drains proceed, so the credit can start at twice that ratio.
+        // Each released byte allows some new bytes to be admitted. The free space has to last until
+        // all other backlogs are drained, which suggests the ratio of free bytes to backlog bytes.
+        // Twice that is still safe, because the ratio is recomputed after each drain, and falls as
+        // the free space is used.
         let free = ring.head.size.saturating_sub(ring.end() - self.oldest_needed_position(ring));
         let ratio = (2.0 * free as f64 / self.pins.bytes().max(1) as f64).min(4.0);
         self.pacing_credit =

@@ -29,8 +29,8 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     }
 
     /// Runs `work`, but cancels it once the partition has closed, because it may be waiting for an
-    /// unresponsive object store. By then `work` cannot hold the manifest lock, so it is not
-    /// changing a file.
+    /// unresponsive object store. Cancelling is safe: `work` changes files only under the manifest
+    /// lock, which it cannot hold once the partition has closed.
     pub(super) async fn run_until_closed<T>(
         &self,
         work: impl Future<Output = Result<T, LogError>>,

@@ -21,8 +21,8 @@ use crate::signal::Signal;
 
 const LAG_BYTES_MAX: u64 = 64 << 20;
 /// A partition that uses the journal stores its index only when it has this many new entries. Fewer
-/// are not worth the I/O, and recovery scans the unindexed part instead. Truncating the index to
-/// its length costs a read and a second write.
+/// are not worth the I/O: besides the write itself, truncating the index file to its exact length
+/// costs a read and a second write. Recovery scans the part of the segment that is not indexed.
 const UNSAVED_INDEX_ENTRIES_MIN: usize = 12;
 const LAG_TIME_MAX: Duration = Duration::from_secs(1);
 
@@ -134,7 +134,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         });
     }
 
-    /// Stores the mark now, instead of when its timer ends.
+    /// Stores the durable mark immediately, without waiting for the checkpoint timer.
     pub(super) async fn checkpoint_without_delay(&self) {
         self.store_checkpoint(self.files.checkpoints.lock_manifest().await).await;
     }

@@ -122,8 +122,9 @@ impl<P: Platform, A: Answer> JournaledPartition for Inner<P, A> {
             return;
         }
         if end_offset <= self.appender.borrow().watermarks().durable() {
-            // The partition's batches are already durable. A flush may still be waiting, because it
-            // waits for the journal's last group, which need not hold them.
+            // The partition's batches are already durable, so it is not poisoned. Report that as
+            // progress: a flush waits for all records in the journal, including other partitions'
+            // records, and would otherwise never complete.
             return self.on_journal_progress(Ack::Durable, end_offset);
         }
         self.poison(error.duplicate());
@@ -166,9 +167,9 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         }
     }
 
-    /// After a flush, drains the batches of an automatic journal to the segment, so that programs
-    /// that read the segment files see them. If that fails, the batches stay in the journal, where
-    /// they already have the requested durability.
+    /// After a flush, drains the backlog to the segment, so that programs that read the segment
+    /// files see its batches. This is used only if the journal is enabled on demand. If the drain
+    /// fails, the batches stay in the journal, where they already have the requested durability.
     pub(super) async fn drain_after_flush(self: Rc<Self>) {
         // Bypass the journal for a while. Otherwise a producer that flushes often would pay for a
         // drain each time.
@@ -195,8 +196,8 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     pub(super) fn release_journaled_batches(&self, next_offset: u64) {
         let Some(link) = &self.journal_link else { return };
         let incarnation = self.view.location.incarnation;
-        // After a fault, keep the replay, because batches that could not be replayed may not be in
-        // quarantine yet.
+        // After a fault, the replay does not count as complete, so that the journal keeps its
+        // batches. Those that could not be replayed may not have been copied to quarantine yet.
         let has_no_fault = self.appender.borrow().fault().is_none();
         let is_replayed =
             link.replay_end.get().is_some_and(|end| end <= next_offset && has_no_fault);
@@ -227,8 +228,8 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     }
 }
 
-/// Drains all batches that are stamped now, and stores a durable mark that covers them. The drain
-/// is queued when this is called, not when the future is polled. A failure is retried until the
+/// Drains all batches appended so far, and stores a durable mark that covers them. The drain is
+/// queued when this is called, not when the future is polled. A failure is retried until the
 /// partition is closed or poisoned.
 ///
 /// # Errors

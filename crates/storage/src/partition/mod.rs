@@ -101,7 +101,7 @@ struct Inner<P: Platform, A: Answer> {
     config: Rc<LogConfig>,
     appender: AppenderCell<P::Disk, A>,
     changed: Rc<Signal>,
-    /// The readable end offset at the time when `changed` was last raised.
+    /// The readable end offset at the time when `readable_end_changed` was last raised.
     announced_end: Cell<u64>,
     /// Whether a task is scheduled to send the ready responses.
     is_response_task_scheduled: Cell<bool>,
@@ -116,14 +116,15 @@ struct Inner<P: Platform, A: Answer> {
     /// Requests that wait for the partition's condition to change. The queue is bounded by the
     /// limits on requests in flight.
     delayed_requests: RefCell<VecDeque<PendingRequest<A>>>,
-    /// The active segment's file. `None` while it is parked (closed to save descriptors), after a
-    /// fault during recovery, and after a close.
+    /// The active segment's file. `None` while it is closed to save descriptors, after a fault
+    /// during recovery, and after the partition is closed.
     file: RefCell<Option<ActiveFile<FileOf<P>>>>,
-    /// The identity of the active segment's file, which is kept while the file is parked.
+    /// The identity of the active segment's file, which is kept while the file is closed to save
+    /// descriptors.
     file_id: Cell<Option<FileId>>,
     /// The device of the active segment; `None` if recovery opened no segment for writing.
     device: Option<u64>,
-    /// Whether the file was used since the last attempt to park it.
+    /// Whether the file was used since the last attempt to close it as idle.
     was_file_used: Cell<bool>,
     writer: WriterState,
     unsynced_age: UnsyncedAge,
@@ -131,7 +132,8 @@ struct Inner<P: Platform, A: Answer> {
     retention_block: RetentionBlockState,
     consumers: ConsumerOffsets,
     close_promise: RefCell<Option<Promise<Result<(), CloseError>>>>,
-    /// The number of the first written chunk that is not charged to the cache's budget yet.
+    /// The number of the first chunk (written tail buffer) that is not charged to the shard's cache
+    /// budget yet.
     first_uncached_chunk: Cell<u64>,
     /// Whether appends are refused for lack of disk space. The observer is notified only when this
     /// changes.
@@ -240,13 +242,14 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         if damaged {
             report.damage.push(OpenDamage::ConsumerOffsets);
         }
-        // A lost journal may still be restored, so the consumer offsets are not lowered.
+        // Consumer offsets are normally lowered to the end of the log. If the journal is lost they
+        // are not, because an operator may still restore it, with the messages that they refer to.
         let end = if initial.condition == Condition::JournalLost { u64::MAX } else { initial.end };
         let (consumers, must_store) = ConsumerOffsets::new(loaded, offsets_file, listed, end);
         report.stored_groups = consumers.group_ids();
         let recorded_damage = std::mem::take(&mut initial.opened.records.damaged);
-        // A log without consumers has no offsets file either, so only the copy of the bucket's
-        // manifest shows that the file is missing.
+        // The offsets file is normally absent if no consumer has stored an offset. It counts as
+        // missing only if the local copy of the bucket manifest lists consumer offsets.
         let copy = initial.opened.records.remote.as_ref();
         let is_missing =
             !listed.has_offsets_file && copy.is_some_and(|copy| !copy.offsets.is_empty());
@@ -255,7 +258,9 @@ impl<P: Platform, A: Answer> Partition<P, A> {
                 && (copy.is_some() || shared.tier().is_some()));
         let inner = Self::assemble(shared, location, config, initial, consumers);
         inner.files.awaits_offsets.set(is_lost && !inner.shared.has_replicas());
-        // Lowered offsets must be durable before an append reuses an offset that counts as consumed.
+        // Consumer offsets that were lowered to the end of the log must be durable before any
+        // append. Otherwise a crash could restore the higher offsets, and new messages would count
+        // as consumed.
         if !must_store {
             inner.store_offsets_soon();
         } else if inner.appender.borrow().fault().is_none()

@@ -1,4 +1,4 @@
-//! Parking: a partition closes the handle of its active segment to stay within the shard's limit on
+//! An idle partition closes the handle of its active segment to stay within the shard's limit on
 //! open files, and reopens it when needed. See `resources::open_files`.
 
 use std::rc::{Rc, Weak};
@@ -45,8 +45,8 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         if let Err(error) = close_if_last(Some(file)).await {
             self.poison(error);
         }
-        // If the log ends in the journal, the tail buffer holds only old batches that a drain
-        // copied. No poll is waiting for them.
+        // If the last batch went to the journal, the tail cache holds only older batches that a
+        // drain copied. No poll is waiting for those, so their memory is freed.
         if self.appender.borrow().ends_in_journal() && self.appender.borrow().fault().is_none() {
             self.view.tail_cache.borrow_mut().clear();
         }
@@ -115,7 +115,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     }
 
     /// If another partition is waiting for a file handle and this one has become idle, schedules a
-    /// scan for partitions to park. The scan runs after the current task has finished.
+    /// scan that closes idle partitions' files. The scan runs after the current task has finished.
     pub(super) fn schedule_parking_scan(self: &Rc<Self>) {
         let active_files = self.shared.active_files();
         if !active_files.needs_parking()

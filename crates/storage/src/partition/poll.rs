@@ -144,8 +144,8 @@ impl<P: Platform, A: Answer> Inner<P, A> {
                     super::reindex::start_rebuild(&self.files, segment);
                 }
                 if self.is_replaced.get() {
-                    // Once this partition is closed, its files may already hold the batches of the
-                    // instance that replaced it.
+                    // Fail if this partition was closed during the read, because its files may
+                    // already hold the batches of the instance that replaced it.
                     self.view.readable_range(reader)?;
                 }
                 if self.files.replacement_count.get() != versions.1 {
@@ -233,8 +233,8 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         let Some((_, resume)) = damage else { return Err(error) };
         let rule = match self.policy.get().on_gap {
             rule if rule == OnGap::Fail || reader == ReaderKind::Replicator => return Err(error),
-            // A file that has vanished during this run may only be unmounted, so it is skipped only
-            // if its loss was accepted.
+            // A file that has vanished during this run may merely be on an unmounted file system,
+            // so its messages are skipped only if their loss was accepted.
             _ if matches!(error, PollError::Io(_)) => OnGap::SkipRepaired,
             rule => rule,
         };

@@ -39,8 +39,8 @@ pub(super) fn start_rebuild<P: Platform>(log: &Rc<LogFiles<P>>, segment: u64) {
     });
 }
 
-/// Builds the index of `segment`, which should end at offset `after`. Returns `None` if damage or
-/// an error stops the scan earlier. The old index is then kept, because it may have entries beyond
+/// Builds the index of `segment`, which should end at `end_offset`. Returns `None` if damage or an
+/// error stops the scan earlier. The old index is then kept, because it may have entries beyond
 /// that point.
 async fn build_index<P: Platform>(
     log: &Rc<LogFiles<P>>,

@@ -29,7 +29,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let Some((first, _)) = watched.first() else { return };
         let found = first.shared.platform().disk().look_up(paths).await;
         for ((inner, segment), found) in watched.into_iter().zip(found) {
-            // A segment that was sealed meanwhile may have been deleted, evicted or repaired.
+            // Ignore the result if the segment was sealed during the lookup, because its file may
+            // then have been legitimately deleted, evicted or replaced by a repair.
             if inner.active_segment() == segment {
                 inner.apply_lookup(found);
             }
@@ -95,7 +96,8 @@ impl<P: Platform, A: Answer> Inner<P, A> {
 
     fn set_removed(self: &Rc<Self>, path: Option<&Path>) {
         let (status, is_removed) = (&self.view.status, path.is_some());
-        // A deletion, purge or truncation closes the partition before it changes the files.
+        // Ignore a closed partition: a deletion, purge or truncation closes it first, and then
+        // removes files on purpose.
         if status.holds(Condition::Closed) || status.holds(Condition::FilesRemoved) == is_removed {
             return;
         }

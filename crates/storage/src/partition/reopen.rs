@@ -74,8 +74,9 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         if let Some((new, old)) = new.tiering.as_ref().zip(inner.tiering.as_ref()) {
             new.inherit(old);
         }
-        // No flush succeeds on a read-only file system. The durable end then stays unknown, so that
-        // a backup includes everything that polls can read.
+        // On a read-only file system, recovery cannot sync the log, but polls still serve its
+        // unsynced part. Keep `is_durable_end_unknown` set in that case, because it makes a backup
+        // include that part too.
         let serves_unsynced = !new.config.enforce_fsync
             && partition.fault().is_some_and(|it| it.error.is_read_only());
         new.is_durable_end_unknown

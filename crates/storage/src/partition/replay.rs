@@ -139,8 +139,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
                 entries.pop();
             }
             report.replayed_batches += entries.len() as u64;
-            // The journal makes a batch durable only if no unsynced batch precedes it in the
-            // segment.
+            // A journaled batch counts as durable only if all earlier batches are durable too:
+            // either synced in the segment, or also in the journal.
             let synced = opened.unsynced_from.unwrap_or(opened.end).next_offset;
             let copied = unsynced_copies.last().map_or(synced, BacklogEntry::end_offset);
             let durable_limit = match (copied == start, entries.is_empty()) {
@@ -149,8 +149,9 @@ impl<P: Platform, A: Answer> Partition<P, A> {
                 (false, false) => synced,
             };
             if durable_limit > synced {
-                // A snapshot reads the durable batches above the segment's mark from the backlog,
-                // so the unsynced copies must be added to the backlog too.
+                // `unsynced_copies` are journaled batches that are already in the segment, but not
+                // synced there. Add them to the backlog too, because a snapshot takes all durable
+                // batches above the segment's durable mark from the backlog.
                 entries.splice(..0, std::mem::take(&mut unsynced_copies));
             }
             let journal_link =

@@ -43,8 +43,9 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let previous = self.inner.view.visible_start.get();
         let start = start.max(previous);
         self.inner.view.visible_start.set(start);
-        // An overtaken consumer is reported only if retention ignores consumers. Otherwise the
-        // start can only pass a consumer offset that is not replicated yet.
+        // Report a consumer that loses unread messages only if retention ignores consumers.
+        // Otherwise the cluster never deletes unread messages, and a consumer seems to be behind
+        // `start` only because its latest offset has not reached this replica yet.
         if self.inner.policy.get().ignore_consumers {
             self.report_overtaken(previous.max(self.watermarks().start())..start);
         }

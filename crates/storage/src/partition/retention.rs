@@ -108,7 +108,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             if self.start_after_deleting(&due, !policy.ignore_consumers).is_some() {
                 coordinator.retention_due(self.inner.view.location.incarnation);
             }
-            // A segment below the visible start may have been sealed since that start was set.
+            // Trim again up to the start offset that the coordinator has set. A segment below it
+            // may still have been active at that time, and so could not be deleted.
             let start = self.inner.view.visible_start.get();
             return match trim::start_after_trim(&self.inner, start) {
                 Some(_) => self.trim(start).await,
@@ -170,8 +171,9 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let count = by_age.max(by_size.min(MAX_SEGMENTS_PER_PASS)).max(by_policy);
         let due = count_expired(&sealed, rule.expiry, now_us).max(by_size).max(by_policy);
         match self.slowest_blocking_consumer(&sealed[..due]) {
-            // The pass that follows a seal does not know the expiry, so it cannot determine whether
-            // a consumer blocks retention. Ignored consumers never block it.
+            // Do not update the blocking consumer in two cases. The retention pass after a seal is
+            // called with an empty `rule`, so it does not know which segments have expired. And if
+            // the policy ignores consumers, none can block retention.
             _ if rule.keeps_all() || policy.ignore_consumers => {}
             Some(hold) if self.inner.retention_block.record(hold, now_us) => {
                 self.inner.shared.notify(&Notice::RetentionBlocked(hold));

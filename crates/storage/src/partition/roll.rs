@@ -96,8 +96,9 @@ async fn truncate_and_sync_active_file<P: Platform, A: Answer>(
     let file = match inner.active_file() {
         Some(file) => file,
         None => {
-            // The partition is parked and is closing. It needs no open-file permit, because the
-            // number of concurrent closes is limited too.
+            // The partition is closing, and its file was closed earlier while idle. Reopen the file
+            // without waiting for an open-file permit, which is safe because the number of
+            // concurrent closes is limited too.
             let file = Rc::new(inner.open_active().await?);
             inner.set_active_file(Rc::clone(&file), inner.shared.active_files().force_permit());
             file
@@ -166,8 +167,9 @@ pub(super) async fn close<P: Platform, A: Answer>(
     if let Some(ActiveFile { file, permit: _permit }) = inner.file.take() {
         result = result.and(close_if_last(Some(file)).await.map_err(CloseError::from));
     }
-    // Remember the last timestamp, in case the log is unreadable at the next open. A timestamp
-    // above the clock's upper bound was not assigned by this server.
+    // Remember the last timestamp, so that timestamps keep increasing even if the log is unreadable
+    // when it is next opened. A timestamp above the clock's upper bound is ignored, because this
+    // server cannot have assigned it.
     let stamped = inner.appender.borrow().last_timestamp();
     if stamped <= inner.shared.platform().clock().ceiling_us() {
         inner.shared.record_last_timestamp(&inner.view.location, stamped);

@@ -119,8 +119,7 @@ async fn trim<P: Platform, A: Answer>(
     let up_to = up_to
         .min(read_to(inner.consumers.lowest_current_or_durable_offset().filter(|_| spares_unread)));
     let (durable, start) = (inner.appender.borrow().durable(), inner.appender.borrow().start());
-    // A segment that is not fully durable does not count as sealed, even if another segment follows
-    // it.
+    // Never delete a segment that is not fully durable, even if another segment follows it.
     let up_to = up_to.min(durable.segment).min(inner.view.visible.get());
     let Some((first, permit)) = start_after_trim(inner, up_to).zip(permit) else {
         return Ok(Trimmed { start, segments: 0 });

@@ -53,13 +53,14 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let last = self.inner.appender.borrow().appended();
         let (start, end) = (self.watermarks().start(), last.next_offset);
         let visible = self.inner.view.visible.get().clamp(start, end);
-        // Evicted batches count as visible, although the visible end is not stored across restarts.
+        // Evicted batches were visible when they were uploaded, and must not be truncated. The
+        // visible end is not stored, so after a restart it may be below them.
         let visible = visible.max(self.inner.files.local_start());
         let skips_ahead = self.inner.shared.has_replicas() && offset > end;
         let plan = match cut {
             _ if offset < visible => return Err(LogError::Visible { offset, visible }),
-            // A reset beyond the end is allowed on a replica, because it acts like a trim, which
-            // the bucket's manifest can follow.
+            // A tiered log cannot be reset, except on a replica to an offset beyond its end. That
+            // only raises the start offset, like a trim, which the bucket manifest can record.
             Cut::Reset(_) if self.inner.view.remote.is_some() && !skips_ahead => {
                 return Err(LogError::Tiered);
             }
@@ -122,7 +123,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let inner = &self.inner;
         inner.is_replaced.set(true);
         self.close_for_change().await?;
-        // Cached ranges of trimmed objects would overlap the ranges of new objects.
+        // Lowering the start offset lets deleted offsets be uploaded again. Clear the read cache,
+        // so that its data from the deleted objects does not overlap with the new objects.
         if let (ClosedLogChange::Extend(..), Some(tier)) = (&plan.plan, inner.shared.tier()) {
             tier.cache.invalidate_partition(inner.view.location.incarnation);
         }

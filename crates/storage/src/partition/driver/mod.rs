@@ -95,8 +95,8 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     /// An acknowledgement may wake a thread that competes for this CPU, which would delay the
     /// submission.
     ///
-    /// Journaled batches are exempt: the journal acknowledges them in groups, which one task per
-    /// partition would split up.
+    /// Journaled batches are not deferred. The journal acknowledges the batches of many partitions
+    /// together, and deferring would split that into a separate task for each partition.
     fn should_defer_acks(&self) -> bool {
         self.is_response_task_scheduled.get()
             || (!self.appender.borrow().ends_in_journal() && self.shared.has_unsubmitted_write())
@@ -191,7 +191,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         action
     }
 
-    /// Reports once that timestamps lead the wall clock.
+    /// Notifies the observer when timestamps first get too far ahead of the wall clock.
     pub(super) fn check_timestamp_lead(&self, stamped_us: u64, wall_us: u64) {
         let by_us = stamped_us.saturating_sub(wall_us);
         let is_ahead = by_us > CLOCK_LEAD_WARNING_US;
@@ -207,8 +207,9 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         self.spawn_step(|_| {}, task);
     }
 
-    /// Like [`Inner::spawn`], for a step that the appender tracks as in flight. After a panic,
-    /// `on_panic` marks the step as finished, because a close would otherwise wait for it for ever.
+    /// Like [`Inner::spawn`], for an operation that the appender tracks as in flight. After a
+    /// panic, `on_panic` marks the operation as finished, because a close would otherwise wait for
+    /// it for ever.
     pub(super) fn spawn_step(
         self: &Rc<Self>,
         on_panic: fn(&mut Appender<P::Disk, A>),
@@ -295,8 +296,8 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         let guard = PoisonOnPanic::new(Rc::clone(self), |_| {});
         file.write_then(self.shared.platform().spawn(), bytes, at, move |outcome| {
             guard.inner.on_write_completed(id, request.bytes, outcome);
-            // Partitions that are waiting for write budget go first, because they have been ready
-            // for longer.
+            // Return this write's budget to the I/O scheduler before starting the next write, so
+            // that partitions which have been waiting for budget go first.
             ticket.complete();
             guard.inner.run_driver();
             guard.disarm();
@@ -323,9 +324,9 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         }
     }
 
-    /// Hands the chunks that hold only fully written batches to the shard's cache, which may evict
-    /// them. Later chunks are still needed by a write, or by a batch that is only partly on the
-    /// disk.
+    /// Hands the chunks (former tail buffers) that hold only fully written batches to the shard's
+    /// cache, which may evict them. Later chunks are still needed by a write, or by a batch that is
+    /// only partly on the disk.
     fn cache_written_chunks(&self) {
         let written = self.appender.borrow().written().position;
         loop {
@@ -366,8 +367,9 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         let fault = match file.extend(from, to).await {
             Ok(()) => self.write_zeros(&file, from, to).await.err(),
             Err(error) if error.is_full() => {
-                // ext4 keeps a partial allocation, which is all the free space, so release it. If
-                // that fails too, the next seal or close releases it.
+                // After a failed allocation, ext4 keeps the blocks that it did allocate, which use
+                // up all the free space. Truncate the file to release them. If that fails too, the
+                // next seal or close releases them.
                 let _ = file.set_len(reserved).await;
                 let reported = error.duplicate();
                 if self.appender.borrow_mut().on_disk_full(to, error) {
@@ -426,7 +428,8 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         self.appender.borrow_mut().poison(Arc::clone(&fault));
         self.release_unwritten();
         if is_first {
-            // Polls now stop at the written end, so waiting polls must be woken when it advances.
+            // A poisoned partition serves only written batches. Request a notification when the
+            // journal has written the remaining ones, so that waiting polls are woken.
             if let Some(link) = &self.journal_link {
                 link.journal.notify_when_written(self.view.location.incarnation);
             }

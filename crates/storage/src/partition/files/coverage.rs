@@ -11,9 +11,9 @@ use crate::resources::scheduler::IoClass;
 use crate::segment::audit::SegmentAudit;
 
 impl<P: Platform> LogFiles<P> {
-    /// Returns the part of `offsets` that has not been deleted by a trim or a committed start.
-    /// Deletions run concurrently with checks, so a check must apply this to its findings after its
-    /// last read.
+    /// Returns the part of `offsets` that is still retained: neither trimmed, nor below the start
+    /// offset that the cluster has committed. Deletions run concurrently with integrity checks, so
+    /// a check must apply this after its last read, or it could report deleted offsets as lost.
     pub(crate) fn undeleted(&self, offsets: Range<u64>) -> Range<u64> {
         offsets.start.max(self.end.extent().start).max(self.visible_start.get())..offsets.end
     }
@@ -28,8 +28,9 @@ impl<P: Platform> LogFiles<P> {
         starts.zip(ends).map(|(start, end)| start..end).filter(|it| !it.is_empty()).collect()
     }
 
-    /// The offsets of the evicted objects that are known to be damaged, unless a loss in them was
-    /// accepted. `damaged` has the first offsets of the reported segments.
+    /// The offset ranges of evicted segments whose objects are known to be damaged, except those in
+    /// which a loss was accepted. `damaged` holds the first offsets of the segments that were
+    /// reported as damaged.
     pub(crate) fn evicted_damage(&self, damaged: &BTreeSet<u64>) -> Vec<Range<u64>> {
         let Some(remote) = &self.remote else { return Vec::new() };
         let (manifest, local_start) = (remote.manifest.borrow(), self.local_start());

@@ -11,7 +11,9 @@ impl<P: Platform> LogFiles<P> {
         self.forks.borrow().clone()
     }
 
-    /// Stores `fork` durably, unless a stored one implies it.
+    /// Durably records `fork`, a point from which offsets were assigned a second time. Does nothing
+    /// if a stored fork already covers it, with an offset at least as low and a time at least as
+    /// late.
     pub(crate) async fn record_fork(&self, fork: Fork) -> Result<(), IoError> {
         let implies = |known: &Fork| known.offset <= fork.offset && known.epoch >= fork.epoch;
         if !self.forks().iter().any(implies) {
@@ -21,8 +23,9 @@ impl<P: Platform> LogFiles<P> {
         Ok(())
     }
 
-    /// Removes each fork that contradicts one of this log's own published segments. Such a fork is
-    /// obsolete, because an operator has put the correct files back.
+    /// Removes each recorded fork according to which one of this log's own published segments would
+    /// belong to another history. Such a record is obsolete, because an operator has put the
+    /// correct files back.
     pub(crate) async fn forget_disproved_forks(&self) {
         let Some(remote) = &self.remote else { return };
         for fork in self.forks() {

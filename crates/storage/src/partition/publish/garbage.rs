@@ -47,8 +47,9 @@ impl<P: Platform> UploadRound<'_, P> {
         for (key, gap) in
             listing.gaps().filter(|(_, gap)| gap.end > manifest.start && !is_inherited)
         {
-            // The first reconciliation adopted all of the bucket's records of accepted losses, so a
-            // record that is unknown locally has been withdrawn since.
+            // All of the bucket's records of accepted losses were copied into the local state when
+            // the bucket was first read. If one is missing locally, the acceptance was withdrawn
+            // since, so its record is deleted from the bucket too.
             if !log.gaps.covers(&gap) {
                 tier.store.delete(key).await?;
             }
@@ -80,15 +81,15 @@ impl<P: Platform> UploadRound<'_, P> {
         }
         let is_complete =
             self.schedule_deletion(garbage, listing.has_key(&garbage_key(incarnation))).await?;
-        // If the log was trimmed during the listing, the next round publishes that trim and sweeps
-        // again.
+        // If the log was trimmed during the listing, more objects have become garbage. The next
+        // round then publishes that trim and scans again.
         self.state.is_swept = is_complete && remote.manifest.borrow().start == manifest.start;
         self.state.gaps = Some(gaps);
         Ok(())
     }
 
-    /// Starts the grace period before `keys` are deleted, unless a running one already covers some
-    /// of them. Returns whether the period covers all of `keys`.
+    /// Starts the grace period before `keys` are deleted, unless a grace period is already running
+    /// for some of them. Returns whether the running period covers all of `keys`.
     async fn schedule_deletion(
         &mut self,
         keys: Vec<String>,
@@ -141,9 +142,10 @@ impl<P: Platform> UploadRound<'_, P> {
         for _ in 0..MAX_DELETES_PER_ROUND / CONCURRENT_DELETES {
             self.writable_generation()?;
             let kept = self.state.garbage.keys.len().saturating_sub(CONCURRENT_DELETES);
-            // A log object is deleted before its index, or else an outdated manifest could adopt
-            // what remains. The order also holds across chunks, because they are taken from the end
-            // and an index sorts before its log.
+            // A log object is deleted before its index. Otherwise an interrupted deletion could
+            // leave the log object, and a later reconciliation with an outdated manifest could add
+            // it back. The order also holds across iterations of this loop, because keys are taken
+            // from the end of the list and an index sorts before its log.
             let keys = self.state.garbage.keys[kept..].iter();
             let is_log = |key: &str| matches!(RemoteSegment::of_key(key), Some((_, FileKind::Log)));
             for keys in <[Vec<&String>; 2]>::from(keys.partition(|key| is_log(key))) {
@@ -155,7 +157,8 @@ impl<P: Platform> UploadRound<'_, P> {
             }
             self.state.garbage.keys.truncate(kept);
         }
-        // The next sweep replaces or removes the garbage record in the bucket.
+        // With a grace period, the list of garbage is stored in the bucket. Request another scan,
+        // which replaces or removes that list.
         self.state.is_swept &= grace.is_zero();
         Ok(())
     }

@@ -68,8 +68,8 @@ impl<P: Platform> Tiering<P> {
         let requests = self.state().manifest_copy_requests;
         if requests.is_pending() {
             let mut copy = self.remote.manifest.borrow().clone();
-            // One entry is enough to show a later startup that the partition should have consumer
-            // offsets.
+            // The copy needs at most one consumer offset. Startup uses it only to detect that the
+            // consumer offsets file should exist but is missing.
             copy.offsets = self.log.host().consumer_offset_entries().unwrap_or(copy.offsets);
             copy.offsets.truncate(1);
             let bytes = copy.encode();
@@ -114,7 +114,8 @@ impl<P: Platform> LogFiles<P> {
     pub(crate) fn local_retention_cutoff(&self, limit: u64) -> Option<u64> {
         let (tier, remote) = self.bucket()?;
         let (manifest, segments) = (remote.manifest.borrow(), self.segments.borrow());
-        // Missing files count too, because a repair would bring them back.
+        // Segments whose local files are missing count towards the local size too, because a repair
+        // would bring those files back.
         let missing = Some(remote.local_start.get()).filter(|at| *at < segments.first());
         let bases = || missing.into_iter().chain(segments.first_offsets());
         let spans = || bases().zip(bases().skip(1));
@@ -128,8 +129,9 @@ impl<P: Platform> LogFiles<P> {
         for (base, end) in spans() {
             let is_missing = missing == Some(base);
             let remote = manifest.from(base).first().filter(|remote| {
-                // An object uploaded from this file may end before the next file begins, if a gap
-                // follows it. A file that has grown is uploaded again before eviction.
+                // An object with the same base offset counts as covering this file even if it ends
+                // before the next file begins. Either a gap in the offsets follows it, or the file
+                // has grown since the upload, in which case it is uploaded again before eviction.
                 let is_same_file = remote.base == base;
                 let is_covered = if self.shared.has_replicas() {
                     // A replica's file boundaries need not match the object boundaries.

@@ -1,6 +1,6 @@
 //! Tiering of one partition. The `state` module decides which jobs may run, and this module runs
-//! them on the shard's schedule: the probe of the bucket at startup, writes to the bucket
-//! (`round`), and sealing and eviction (`local`).
+//! them on the shard's schedule: the *probe*, which reads the bucket's end offset at startup,
+//! writes to the bucket (`upload_round`), and sealing and eviction (`local_job`).
 
 mod garbage;
 mod local;
@@ -89,8 +89,9 @@ impl<P: Platform> Tiering<P> {
         }
     }
 
-    /// Gives this partition's probe priority over other partitions' probes, because a request is
-    /// waiting for it. The request stops waiting at the startup deadline.
+    /// Lets this partition read its end offset in the bucket before other partitions read theirs,
+    /// because a request is waiting for the result. The request stops waiting at the startup
+    /// deadline.
     pub(super) fn expedite_probe(self: &Rc<Self>) {
         if self.state().is_probe_awaited {
             return;
@@ -274,8 +275,8 @@ impl<P: Platform> Drop for Tiering<P> {
 
 impl<P: Platform> TieredPartition for Tiering<P> {
     fn check_due_jobs(self: Rc<Self>, stats: &mut TierStats) -> bool {
-        // Keep the partition alive: acknowledging an append that is admitted here may drop its last
-        // handle.
+        // Keep the partition alive until this returns. Updating its conditions below may admit a
+        // delayed append, whose acknowledgement callback may drop the last handle to the partition.
         let (log, state, _host) = (&self.log, self.state(), self.log.host());
         if log.status.holds(Condition::Closed) {
             return false;

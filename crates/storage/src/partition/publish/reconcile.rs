@@ -1,7 +1,8 @@
 //! Reads the bucket's manifest: at startup, after a write with an unknown result, and for a scrub.
 //!
-//! A write that timed out or conflicted is adopted if the manifest shows it, and is repeated
-//! otherwise. A manifest of a higher generation fences this node.
+//! A manifest write that timed out or conflicted counts as successful if the manifest shows its
+//! changes, and is repeated otherwise. A manifest of a higher generation means that the bucket has
+//! a new owner, and fences this node.
 
 use corelog_format::tier::{CATALOG_KEY, Fork, RemoteManifest, RemoteSegment, manifest_key};
 use corelog_io::Platform;
@@ -28,7 +29,8 @@ impl<P: Platform> UploadRound<'_, P> {
             return Err(tier.ownership.fence());
         }
         if is_lost {
-            // The objects that were uploaded meanwhile may have been lost with the manifest.
+            // Upload the unpublished segments again, because their objects may have been lost
+            // together with the manifest.
             self.state.pending_segments.clear();
         }
         // An absent or unmounted bucket must not be mistaken for a bucket that merely lacks this
@@ -80,11 +82,13 @@ impl<P: Platform> UploadRound<'_, P> {
         drop(manifest_lock);
         // A trim in the bucket applies to this log only if this node owns the bucket.
         if stored.start > start && self.generation.is_some() {
-            // Repeat a trim that the local manifest has lost because of a damaged slot.
+            // The bucket records a trim that the local manifest lacks, as after damage to the slot
+            // that recorded it. Repeat that trim.
             log.host().trim(stored.start).await;
         }
         self.state.is_swept = false;
-        // The bucket may have reverted to an older manifest, which could list the garbage again.
+        // If the bucket manifest is outdated, it may list objects that were considered garbage, so
+        // cancel their deletion.
         self.state.garbage.keys.retain(|_| !is_outdated);
         self.state.stored_manifest = self.generation.map(|_| StoredManifest {
             version,
@@ -115,8 +119,9 @@ impl<P: Platform> UploadRound<'_, P> {
         if self.generation.is_none() {
             let (known, first) = (remote.manifest.borrow(), log.segments.borrow().first());
             let mut merged = union(stored, &known);
-            // The bucket's owner may have a different history, so only a new upload of the same
-            // bytes replaces a known segment.
+            // This node does not own the bucket, whose owner may have different messages at the
+            // same offsets. A segment that is known locally is therefore replaced only by a later
+            // upload of the same bytes.
             merged.retain(|s| s.base >= known.end() && s.end <= first);
             let current = known.segments.iter().map(|ours| {
                 let later = stored.holding(ours.base).filter(|s| upload_id(s) > upload_id(ours));
@@ -128,7 +133,8 @@ impl<P: Platform> UploadRound<'_, P> {
             let lost = TierError::ManifestLost { key: manifest_key(stored.incarnation) };
             return is_complete.then_some(merged).ok_or(lost);
         }
-        // A failed read proves nothing about the file's contents.
+        // A file whose length could not be read cannot be compared with the bucket. Fail, instead
+        // of mistaking that for a divergence.
         if let Some(file) = local.sealed.iter().find(|file| file.bytes.is_none()) {
             return Err(unknown_length_error(&log.log_path(file.base)));
         }
@@ -142,7 +148,8 @@ impl<P: Platform> UploadRound<'_, P> {
             Ok(merged) => return Ok(merged),
             Err(offset) => offset,
         };
-        // The fork is stored, because retention will delete the files that reveal the divergence.
+        // Durably record where the logs diverge, because retention will eventually delete the local
+        // files that reveal it.
         if let Some(other) = stored.segments.last() {
             log.record_fork(Fork { offset, epoch: other.last_timestamp.saturating_add(1) }).await?;
         }
@@ -163,8 +170,8 @@ impl<P: Platform> UploadRound<'_, P> {
         let behind = TierError::unavailable(
             "the bucket is ahead of this replica; uploads continue once it has caught up",
         );
-        // Batches above the visible end count too: after a restart, the replicator reads before it
-        // makes them visible.
+        // Include batches that are not visible to polls yet. After a restart, the replication layer
+        // reads from the log before it makes its batches visible again.
         let (_, end) = log.readable_range(ReaderKind::Replicator).map_err(|_| TierError::Closed)?;
         if stored.end() > end {
             return Err(behind);

@@ -32,7 +32,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(30);
 const DUTY_CYCLE_PAUSE_FACTOR: u32 = 20;
 const DUTY_CYCLE_PAUSE_MAX: Duration = Duration::from_secs(600);
 
-/// The delay before the next refill attempt.
+/// The delay before the next attempt to upload the offsets that the bucket lacks.
 #[derive(Default)]
 pub(super) struct Backoff {
     since_us: u64,
@@ -40,8 +40,8 @@ pub(super) struct Backoff {
 }
 
 impl Backoff {
-    /// Returns the visible offset ranges to refill now: damaged segments, and holes between
-    /// segments.
+    /// Returns the visible offset ranges to upload now: those of damaged objects, and holes between
+    /// objects.
     pub(super) fn due_ranges<P: Platform>(&self, tiering: &Tiering<P>) -> Vec<Range<u64>> {
         let Tiering { log, repairer, tier, .. } = tiering;
         if !log.shared.has_replicas() || !has_elapsed(self.pause, self.since_us, tier.now_us()) {
@@ -56,8 +56,8 @@ impl Backoff {
 }
 
 impl<P: Platform> UploadRound<'_, P> {
-    /// Rewrites the offset ranges that are due for a refill, except those where no batch can be
-    /// recovered.
+    /// Uploads the offset ranges that are missing or damaged in the bucket, except those where no
+    /// batch can be recovered.
     pub(super) async fn refill(&mut self) -> Result<(), TierError> {
         let due = self.state.refill_backoff.due_ranges(self.tiering);
         if due.is_empty() {
@@ -80,8 +80,9 @@ impl<P: Platform> UploadRound<'_, P> {
         Ok(())
     }
 
-    /// Whether `offsets` should be uploaded again. That is so if they have no object, if another
-    /// copy has a batch that their object lacks, or if the object turns out to lack nothing.
+    /// Whether `offsets` should be uploaded again. That is so if they have no object, or if another
+    /// copy has a batch that their object lacks. It is also so if the object is marked as damaged
+    /// but turns out to hold every batch, because a new upload clears that mark.
     pub(super) async fn is_worth_rewriting(&self, offsets: &Range<u64>) -> Result<bool, TierError> {
         let Some(listed) = self.log.published_segment(offsets.start) else { return Ok(true) };
         let audit = self.tier.audit(self.log.object(listed), &self.log.no_rate_limit()).await?;

@@ -1,11 +1,12 @@
-//! Handles returned files: local files of evicted segments, which an interrupted eviction has left
-//! or an operator has put back.
+//! Handles local files of evicted segments, which an interrupted eviction has left or an operator
+//! has put back.
 //!
 //! Such a file may be the last copy. It replaces a damaged object of the same history, and is
 //! removed only after a download has shown that the bucket holds all of its batches.
 //!
-//! A file that was missing when it was due for upload has no object. Its offsets are listed as the
-//! damaged end of the previous object, or not at all.
+//! A file that was missing when it was due for upload has no object. The bucket manifest either
+//! omits its offsets, or includes them in the range of the previous object, which is then marked as
+//! damaged.
 
 use std::io::ErrorKind;
 use std::ops::Range;
@@ -23,7 +24,7 @@ use crate::tier::TierError;
 use crate::tier::permit::DeletionReason;
 
 impl<P: Platform> UploadRound<'_, P> {
-    /// Processes every returned file, and returns the first error.
+    /// Processes every local file of an evicted segment, and returns the first error.
     pub(super) async fn process_returned_files(&mut self) -> Result<(), TierError> {
         let (returned, mut result) = (self.remote.evicted_with_file.borrow().clone(), Ok(()));
         // Newest first, so that each file's range ends where the next file begins.
@@ -37,7 +38,7 @@ impl<P: Platform> UploadRound<'_, P> {
     /// otherwise block eviction.
     async fn upload_skipped_files(&mut self) -> Result<(), TierError> {
         let log = self.log;
-        // A replica fills these ranges in `refill` instead.
+        // A replica fills these ranges in `upload_missing_ranges` instead.
         for hole in log.bucket_holes(false).into_iter().filter(|_| !log.shared.has_replicas()) {
             let files = log.local_segments().await;
             for file in files.into_iter().filter(|file| hole.contains(&file.first_offset)) {
@@ -111,8 +112,8 @@ impl<P: Platform> UploadRound<'_, P> {
         {
             return Ok(true);
         }
-        // Unregister the file during the comparison, because a bucket read that finds damage would
-        // wait for it.
+        // Unregister the file during the comparison, to avoid a deadlock: a read from the bucket
+        // that finds damage waits until the registered file has been processed.
         self.remote.evicted_with_file.borrow_mut().remove(&base);
         let compared = CopySource::Bucket.confirm_batch(self.log, &run.last_header).await;
         self.remote.evicted_with_file.borrow_mut().insert(base);
@@ -179,8 +180,8 @@ impl<P: Platform> UploadRound<'_, P> {
         let (log, Range { start: base, end }) = (self.log, offsets);
         let before = listed.and_then(|(_, object)| object.runs.last());
         let last_timestamp = self.max_timestamp_below(end).await?;
-        // A replica never publishes such a file, because timestamps do not prove that its batches
-        // were committed.
+        // A replica never publishes a file that has no object to compare it with, because plausible
+        // timestamps do not prove that the cluster committed its batches.
         if log.shared.has_replicas()
             || listed.is_some_and(|(segment, _)| !segment.is_damaged)
             || !self.continues_log(base, file, before, last_timestamp)
@@ -226,9 +227,10 @@ impl<P: Platform> UploadRound<'_, P> {
         Ok(next.or(later).map_or(self.log.end.extent().last_timestamp, |us| us.saturating_sub(1)))
     }
 
-    /// Whether the `file` at `base`, of which the bucket has no batch, continues the log in offsets
+    /// Whether the `file` at `base`, of which the bucket has no batch, fits into the log in offsets
     /// and timestamps. It must follow the intact batches `before`, or else the last intact object,
-    /// and end by `latest_us`. Timestamps prove nothing where offsets were issued twice.
+    /// and its last timestamp must not exceed `latest_us`. Returns false if its offsets may have
+    /// been assigned twice, because timestamps then cannot show which history the file belongs to.
     fn continues_log(
         &self,
         base: u64,

@@ -50,8 +50,8 @@ pub(super) struct PublisherState {
     /// Whether the last listing found objects that the manifest does not list, and that the next
     /// upload may turn into garbage.
     pub(super) has_unlisted_objects: bool,
-    /// The accepted losses that the last garbage sweep stored in the bucket, or `None` until a
-    /// sweep succeeds.
+    /// The accepted losses that the last scan for garbage stored in the bucket, or `None` until a
+    /// scan succeeds.
     pub(super) gaps: Option<Vec<Range<u64>>>,
     pub(super) garbage: Garbage,
     pub(super) refill_backoff: refill::Backoff,
@@ -71,8 +71,8 @@ pub(super) struct StoredManifest {
     pub(super) is_outdated: bool,
     /// Whether this run's last write produced the manifest.
     pub(super) is_written_by_this_run: bool,
-    /// The manifest's segments, while ownership of the bucket is provisional. They stay listed
-    /// regardless of retention.
+    /// The manifest's segments, while this node's ownership of the bucket is not confirmed yet.
+    /// Until it is, they stay in the manifest even if retention deletes them locally.
     pub(super) inherited: Option<Vec<RemoteSegment>>,
 }
 
@@ -170,7 +170,8 @@ impl<P: Platform> UploadRound<'_, P> {
             self.reconcile().await?;
         }
         let Some(stored) = &self.state.stored_manifest else { return Ok(()) };
-        // Nothing is evicted before the bucket's manifest lists it.
+        // Update an outdated bucket manifest first, because a segment must not be evicted before
+        // that manifest lists it.
         if stored.is_outdated {
             self.publish().await?;
         }
@@ -192,8 +193,9 @@ impl<P: Platform> UploadRound<'_, P> {
         };
         self.log.forget_disproved_forks().await;
         let collected = self.collect_garbage().await;
-        // The remaining steps read evicted objects, and such reads wait until the returned files
-        // are processed.
+        // Stop if processing the local files of evicted segments failed. The remaining steps read
+        // the objects of evicted segments, and such reads would wait until those files are
+        // processed.
         returned?;
         let verified = self.verify_suspects().await;
         uploaded.and(eviction_check).and(collected).and(verified).and(self.refill().await)
@@ -241,8 +243,8 @@ impl<P: Platform> UploadRound<'_, P> {
         let visible = log.visible.get();
         sealed.retain(|segment| segment.first_offset >= next && segment.end_offset <= visible);
         match sealed.iter().position(|segment| self.repairer.expects_repair(segment.first_offset)) {
-            // The first segment is awaiting a repair. The next periodic check of the partition
-            // tries again.
+            // The first segment is awaiting a repair. `Closed` ends the upload without reporting a
+            // failure, and the next periodic check of the partition tries again.
             Some(0) => return Err(TierError::Closed),
             sound => sealed.truncate(sound.unwrap_or(usize::MAX)),
         }

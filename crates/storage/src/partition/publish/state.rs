@@ -6,8 +6,9 @@ use crate::condition::Condition;
 use crate::tier::schedule::TierJob;
 use crate::tier::{BucketRole, TierError, has_elapsed};
 
-/// How long a partition that was just opened waits for the store, and for the claim of the bucket. Time in
-/// a queue counts, so the wait does not grow with the number of partitions.
+/// How long appends to a partition that was just opened wait for the object store to respond, and
+/// for this node to claim ownership of the bucket. The time is counted from the opening, and
+/// includes time in the job queue, so the wait does not grow with the number of partitions.
 pub(super) const START_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_MIN: Duration = Duration::from_millis(200);
 const RETRY_MAX: Duration = Duration::from_secs(10);
@@ -16,7 +17,7 @@ const RETRY_MAX: Duration = Duration::from_secs(10);
 pub(in crate::partition) struct PartitionTieringState {
     /// When the partition was opened, on the monotonic clock.
     opened_us: u64,
-    /// Whether a request has had to wait for the probe of the bucket.
+    /// Whether a request has had to wait until the bucket's end offset is read.
     pub(super) is_probe_awaited: bool,
     /// Whether a probe job, urgent or not, is reading the bucket's manifest.
     pub(super) is_probing: bool,
@@ -92,8 +93,9 @@ impl PartitionTieringState {
         START_TIMEOUT.saturating_sub(Duration::from_micros(monotonic_us.abs_diff(self.opened_us)))
     }
 
-    /// Whether the bucket should be probed. A fenced node runs no upload round that would make up
-    /// for a failed probe, so it probes again.
+    /// Whether the bucket's end offset should be read. A failed read is normally not repeated,
+    /// because the next upload round reads the manifest anyway. A fenced node runs no upload
+    /// rounds, so it does repeat the read.
     pub(super) fn needs_probe(&self, role: BucketRole) -> bool {
         let is_repeated = self.bucket_end == BucketEnd::ProbeFailed && role == BucketRole::Fenced;
         role != BucketRole::ReadOnly && (self.bucket_end == BucketEnd::NotProbed || is_repeated)
@@ -152,8 +154,9 @@ impl PartitionTieringState {
             job.has_disk_error
         };
         let (is_starting, is_behind) = match (self.bucket_end, role) {
-            // A read-only restore never claims the bucket, but a fenced node may still take it
-            // over.
+            // A directory that was restored as read-only never writes to the bucket, so it does not
+            // matter whether the bucket is ahead. For a fenced node it does, because that node may
+            // later take the bucket over.
             (BucketEnd::NotAhead, _) | (_, BucketRole::ReadOnly) => (false, false),
             (BucketEnd::Ahead, BucketRole::Undecided) => (is_early, !is_early),
             (BucketEnd::Ahead, BucketRole::Owner | BucketRole::Fenced) => (false, true),

@@ -13,7 +13,8 @@ use crate::tier::merge::{LocalLog, LocalSegment, merge, union};
 use crate::tier::salvage::{ObjectListing, upload_id};
 
 impl<P: Platform> UploadRound<'_, P> {
-    /// Extends the manifest `stored` with the unlisted objects that are needed.
+    /// Adds to the manifest `stored` those objects that it does not list, but that hold batches
+    /// which would otherwise be missing.
     pub(super) async fn adopt_unlisted_objects(
         &self,
         stored: &mut RemoteManifest,
@@ -56,8 +57,9 @@ impl<P: Platform> UploadRound<'_, P> {
         Ok(())
     }
 
-    /// Replaces `missing` with `earlier` in both the bucket's manifest and the local one, because
-    /// their union would prefer `missing`.
+    /// Replaces the entry of the `missing` upload with an `earlier` upload of the same segment.
+    /// Both the bucket's manifest and the local one are changed, because merging them prefers the
+    /// later upload.
     fn fall_back_to_earlier_upload(
         &self,
         stored: &mut RemoteManifest,
@@ -82,8 +84,8 @@ impl<P: Platform> UploadRound<'_, P> {
     ) -> Result<(), TierError> {
         let (log, store) = (self.log, &*self.tier.store);
         let local = self.local_log().await;
-        // Recovery may have appended to the last segment that an outdated copy of the manifest
-        // lists.
+        // Drop the last entry if the local file extends beyond it. The local copy of the manifest
+        // may be outdated, and recovery may since have appended to that segment.
         all.segments.pop_if(|last| {
             let is_ours = self.remote.manifest.borrow().holding(last.base) == Some(last);
             is_ours && !log.shared.has_replicas() && local.extends_beyond(last)
@@ -101,8 +103,9 @@ impl<P: Platform> UploadRound<'_, P> {
             if !(all.end()..end).contains(&file.base) {
                 continue;
             }
-            // Upload nothing without ownership or after a divergence. An upload would be mistaken
-            // for proof that the segments before it belong to this log.
+            // Upload nothing if this node does not own the bucket, or if the logs have diverged. An
+            // uploaded object would match its local file, and a later comparison would wrongly
+            // conclude that the objects before it belong to this log too.
             if self.generation.is_none()
                 || merge(all, &self.remote.manifest.borrow(), &local).is_err()
             {

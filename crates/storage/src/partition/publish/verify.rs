@@ -61,8 +61,8 @@ impl<P: Platform> UploadRound<'_, P> {
         while next < due && bytes < MAX_BYTES_PER_ROUND {
             let segment = tiering.remote.manifest.borrow().from(next).first().copied();
             let segment = segment.filter(|segment| segment.base < due);
-            // A replica's damaged upload is checked even if it is fresh, because a repair may have
-            // filled a hole during the upload.
+            // A replica's damaged object is checked even if it was uploaded in this round, because
+            // a repair may have filled a hole in the local file during the upload.
             let is_unchecked =
                 |s: &RemoteSegment| s.base < fresh || (s.is_damaged && self.repairer.has_peers());
             if let Some(segment) = segment.filter(|s| is_unchecked(s) && self.has_local_files(s)) {
@@ -121,7 +121,8 @@ impl<P: Platform> UploadRound<'_, P> {
     /// True if a local file may hold batches of `segment`.
     fn has_local_files(&self, segment: &RemoteSegment) -> bool {
         let local = self.log.segments.borrow();
-        // A file without `SealedInfo` ends early, so it may not reach this segment.
+        // A local file that begins before this segment normally extends into it. But a file without
+        // `SealedInfo` has a damaged or truncated end, so it may not reach this segment.
         local.containing(segment.end - 1).is_some_and(|file| {
             file >= segment.base
                 || local.sealed_info(file).is_some()
@@ -187,8 +188,9 @@ impl<P: Platform> UploadRound<'_, P> {
         Ok(())
     }
 
-    /// Returns the end of `segment`, extended over any following `local` batches that no object
-    /// holds. A replica refills such batches instead.
+    /// Returns the end offset of `segment`, extended over any following `local` batches that no
+    /// object holds. On a replica it is not extended, because `upload_missing_ranges` uploads such
+    /// batches.
     fn end_to_cover(&self, segment: &RemoteSegment, local: &SegmentAudit) -> u64 {
         let known = self.remote.manifest.borrow();
         let next = known.from(segment.end).first().map_or(u64::MAX, |next| next.base);
