@@ -10,10 +10,10 @@
 //! | `fs`, `memory`, `executor` | files, buffers and shard threads, shared by all runtimes |
 //! | `glommio` | the glommio runtime |
 //! | `ring` | the ring and epoll runtimes |
-//! | `choice` | selects the runtime |
+//! | `runtime_selection` | selects the runtime |
 //! | `platform` | a shard's disk, clock and spawner, as storage sees them |
 //! | `observer` | reports file operations to the engine, which times them |
-//! | `polling` | whether a shard polls before it sleeps |
+//! | `polling` | whether a shard busy-polls before it sleeps |
 //! | `start_error` | startup failures |
 
 mod choice;

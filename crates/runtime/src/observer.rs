@@ -73,7 +73,8 @@ impl IoMonitor {
         Rc::new(IoMonitor { observer, is_checking: Cell::new(false), is_stopped: Cell::new(false) })
     }
 
-    /// Begins an operation, and starts the checking task unless it is running.
+    /// Reports the start of an operation, and starts the task that checks for hung operations
+    /// unless it is already running.
     pub(crate) fn begin(
         self: &Rc<Self>,
         runtime: Runtime,
@@ -88,7 +89,7 @@ impl IoMonitor {
         operation
     }
 
-    /// Makes the checking task end when it is next polled.
+    /// Makes the task that checks for hung operations end when it is next polled.
     pub(crate) fn stop(&self) {
         self.is_stopped.set(true);
     }

@@ -11,12 +11,13 @@ pub const SCHEDULER: Scheduler = Scheduler {
     cpu: rustix::thread::sched_getcpu,
 };
 
-/// Whether a shard polls before it sleeps. By default it never does.
+/// Whether an idle shard busy-polls before it sleeps. By default it never does.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Polling {
     /// How long the shard always busy-polls before it sleeps.
     pub spin: Duration,
-    /// Whether the shard also busy-polls for expected events, as long as that pays off.
+    /// Whether the shard also busy-polls when it expects a request or an I/O completion soon. It
+    /// stops doing so while such polling is mostly unsuccessful.
     pub hybrid: bool,
 }
 

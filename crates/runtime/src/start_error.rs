@@ -36,7 +36,7 @@ pub enum StartError {
         /// The cause, as far as it is known.
         why: String,
     },
-    /// Neither a shard's thread nor its replacements became ready in time.
+    /// A shard's thread did not become ready in time, nor did any thread started to replace it.
     #[error(
         "shard {shard} was not ready after {} s: reduce the load on the machine, or use \
          fewer shards or less registered memory per shard",

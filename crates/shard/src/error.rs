@@ -1,7 +1,7 @@
 //! The errors of appends, polls, control requests and consumer offsets.
 //!
-//! [`Unavailable`] lists the failures common to all operations. The append and poll errors repeat its
-//! variants, so that callers match on one level.
+//! [`Unavailable`] lists the failures common to all operations. The append and poll errors repeat
+//! its variants instead of wrapping it, so that callers need no nested patterns.
 
 use std::fmt;
 use std::sync::Arc;
@@ -44,9 +44,9 @@ pub struct PartitionFailure {
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub enum FailureReason {
-    /// It could not be opened.
+    /// The partition could not be opened.
     Open(Arc<corelog_storage::OpenError>),
-    /// Code of this partition panicked. That is a bug; the message is kept for the report.
+    /// The shard panicked while working on this partition, which is a bug. Holds the panic message.
     Panicked(Arc<str>),
 }
 
@@ -108,8 +108,8 @@ pub enum AppendError {
     /// was stored.
     #[error("{}", corelog_storage::AppendError::Conflict(*end))]
     Conflict {
-        /// The offset that the batch would have got. All messages below it have reached the
-        /// requested acknowledgement level.
+        /// The base offset that the batch would have been assigned. All messages below this offset
+        /// have reached the requested acknowledgement level.
         end: u64,
     },
     /// A conditional append names another incarnation, because the topic was purged or recreated.
@@ -147,7 +147,8 @@ impl From<Unavailable> for AppendError {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum PollError {
-    /// A mailbox or the limit of polls in flight is full, or the poll may not wait for the object store.
+    /// The shard's mailbox is full, too many polls are in flight, or the poll needs data from the
+    /// object store and is not allowed to wait for it.
     #[error("{}", Unavailable::Busy)]
     Busy,
     /// The shard has no such partition.

@@ -47,9 +47,9 @@
 //! });
 //! ```
 //!
-//! A shard never blocks. This crate is independent of the runtime: disk, clock and tasks come
-//! through the traits of `corelog-io`, real or simulated, and buffers leave their shard through
-//! [`Lend`].
+//! A shard never blocks. This crate is independent of the runtime: it uses the disk, the clock and
+//! tasks through the traits of `corelog-io`, which have real and simulated implementations. The
+//! [`Lend`] trait determines how a shard's buffers are passed to other threads.
 #![forbid(unsafe_code)]
 
 mod api;

@@ -19,7 +19,8 @@ pub struct ShardLimits {
     /// Default 64.
     pub run_requests: usize,
     /// The number of batch bytes that the shard copies before it processes I/O (a single batch may
-    /// be longer). Copying delays the next write to the device. Default 256 KiB.
+    /// be longer). It is limited because no write is submitted to the device while the shard is
+    /// copying. Default 256 KiB.
     pub run_bytes: usize,
     /// The maximum number of partitions that are opened or closed concurrently. Default 64.
     pub openings: usize,

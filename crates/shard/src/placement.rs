@@ -48,9 +48,9 @@ impl fmt::Display for PartitionId {
 mod tests {
     use super::*;
 
-    /// The expected owners were computed by the first version. Changing them would not break the
-    /// engine (owners are not stored), but would surprise users who pin connections to cores by
-    /// these numbers.
+    /// The mapping should not change between versions. A change would not break the engine, because
+    /// the mapping is not stored, but it would surprise users who rely on it to serve each
+    /// connection on the core that owns its partition.
     #[test]
     fn owners_are_the_same_in_every_version() {
         let golden = [
@@ -81,8 +81,9 @@ mod tests {
         }
     }
 
-    /// Single-partition topics are common, and must load all shards evenly: every shard is within
-    /// 20 % of its fair share (random assignment gives 6 % at 3 sigma here).
+    /// Single-partition topics are common, and must load all shards evenly: every shard must be
+    /// within 20 % of its fair share. For comparison, three standard deviations of a random
+    /// assignment are at most 6 % at these sizes.
     #[test]
     fn single_partition_topics_spread_evenly_over_shards() {
         for shards in [2, 3, 8, 16] {

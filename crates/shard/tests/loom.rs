@@ -61,8 +61,8 @@ mod sync {
         }
     }
 
-    /// A queue with weaker memory ordering than the real one, for the same reason as
-    /// [`super::Mailbox`].
+    /// A queue with weaker memory ordering than the real one, so that the code under test passes
+    /// only if its own fences are sufficient.
     pub(crate) struct Queue<T> {
         items: Mutex<std::collections::VecDeque<T>>,
         waiting: AtomicUsize,
@@ -309,9 +309,10 @@ impl Slots {
     }
 }
 
-/// Two threads take and release slots. No slot is ever held twice, and none is lost. One thread
-/// takes two slots and releases the first while it holds the second (the ABA case): a thread that
-/// saw the first on top earlier must not make the second the top.
+/// Two threads take and release slots. No slot is ever held twice, and none is lost.
+///
+/// This covers the ABA problem: one thread reads that A is on top of the stack with B below it. The
+/// other thread takes A and B, and releases A. The first thread must not then make B the top.
 #[test]
 fn a_slot_is_never_held_by_two_threads_or_lost() {
     const SLOTS: u32 = 2;

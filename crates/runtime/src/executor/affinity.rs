@@ -6,9 +6,9 @@ use std::io;
 use io_uring::IoUring;
 use rustix::thread::CpuSet;
 
-/// The maximum number of io-wq workers per shard. Each sync in flight occupies a worker, and
-/// concurrent syncs share one flush of the device. The kernel's default limit is at most the size
-/// of the thread's first ring.
+/// The maximum number of io_uring kernel worker threads (io-wq) per shard. Each sync in flight
+/// occupies a worker, and more workers let more syncs share one flush of the device. The limit is
+/// set explicitly, because the kernel's default is at most the size of the thread's first ring.
 const IOWQ_WORKERS_MAX: u32 = 64;
 
 /// Returns the CPUs that this thread may run on, in ascending order.
@@ -39,7 +39,8 @@ pub(crate) fn pin_to(cpu: usize) -> io::Result<()> {
 /// temporary ring also affects the executor's ring.
 pub(crate) fn configure_iowq_workers(cpus: &[usize]) -> io::Result<()> {
     let ring = IoUring::new(IOWQ_WORKERS_MAX)?;
-    // Kernels before Linux 5.15 refuse this. Their limit is also capped at four workers per CPU.
+    // Ignore a failure: kernels before Linux 5.15 lack this call, and keep their default limit of
+    // at most four workers per CPU.
     let _ = ring.submitter().register_iowq_max_workers(&mut [IOWQ_WORKERS_MAX, 0]);
     if cpus.is_empty() {
         return Ok(());

@@ -39,7 +39,7 @@ struct ClockReading {
     boot: u64,
     /// The wall time, ignoring recent forward jumps.
     settled: u64,
-    /// The time since boot from which the wall clock is trusted again.
+    /// After a jump, the wall clock is not trusted until the time since boot reaches this value.
     trusted_from: u64,
 }
 
@@ -120,7 +120,8 @@ impl Clock for RealClock {
         self.update_reading(wall_us()).retention_time_us()
     }
 
-    /// There is no upper bound: each partition's own log keeps its timestamps from decreasing.
+    /// This clock sets no upper bound on timestamps. None is needed to keep them from decreasing,
+    /// because each partition continues from the last timestamp in its log.
     fn ceiling_us(&self) -> u64 {
         u64::MAX
     }
@@ -130,9 +131,9 @@ impl Clock for RealClock {
     }
 }
 
-/// Returns the nanoseconds since the first call in this process, plus one, because 0 means "not
-/// timed". A call takes about 25 ns, and needs no system call if the kernel uses the processor's
-/// clock.
+/// Returns the nanoseconds since the first call in this process, plus one, because callers use 0 to
+/// mean "not timed". A call takes about 25 ns, and needs no system call if the kernel's clock
+/// source is the CPU's cycle counter.
 pub fn ticks() -> u64 {
     static BEGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
     u64::try_from(BEGIN.elapsed().as_nanos()).unwrap_or(u64::MAX).saturating_add(1)
@@ -168,7 +169,8 @@ mod tests {
     fn a_forward_jump_counts_for_retention_only_once_it_has_lasted() {
         const S: u64 = 1_000_000;
         let mut reading = ClockReading::first(1000 * S, 0);
-        // Each row: seconds since boot, wall time, expected settled time, expected jump.
+        // Each row, in seconds: the time since boot, the wall time, the expected wall time without
+        // recent forward jumps, and the expected size of the detected jump.
         for (boot, wall, settled, jump) in [
             (5, 1005, 1005, None),
             (6, 9006, 1006, Some(8000)),

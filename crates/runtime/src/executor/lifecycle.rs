@@ -44,9 +44,11 @@ pub(crate) struct ShardSetup {
     pub(crate) is_direct: bool,
     /// The file system of the data directory.
     pub(crate) data_file_system: FileSystem,
-    /// Weak, because a thread that is abandoned at startup may never exit.
+    /// A weak reference, because a thread that hangs during startup is abandoned and may never
+    /// exit. A strong one would then keep the directory open forever.
     pub(crate) fast_open_dir: Weak<FastOpenDir>,
-    /// A `/proc/self/fd` path to the probe file, whose descriptor the starting thread keeps open.
+    /// A `/proc/self/fd` path to the temporary file with which direct I/O support was probed. The
+    /// thread that starts the shards keeps that descriptor open.
     pub(crate) template_path: PathBuf,
 }
 
@@ -143,8 +145,8 @@ fn prepare<E: Executor>(mut setup: ShardSetup) -> Result<PreparedShard<E>, Start
     // A seccomp filter may kill the process on any use of io_uring, so epoll must skip this.
     if setup.options.runtime != Runtime::Epoll {
         let workers = placement::worker_cpus(setup.placement, &setup.allowed_cpus);
-        // Kernels before 5.14 refuse this. The workers then keep their affinity, which is only
-        // slower.
+        // Ignore a failure: kernels before 5.14 cannot set the affinity of io_uring's workers. The
+        // default affinity costs only performance.
         let _ = affinity::configure_iowq_workers(&workers);
     }
     let executor = E::create(&mut setup)?;

@@ -62,7 +62,8 @@ pub struct RuntimeOptions {
     pub probe_fallback: ProbeFallback,
     /// The size to which a shard's buffer pool may grow, a power of two.
     pub pool_bytes: usize,
-    /// Whether to put the pools on huge pages if the host's allocator has not done so.
+    /// Whether to back the buffer pools with huge pages, if the application's global allocator has
+    /// not done so already.
     pub huge_pages: bool,
     /// Whether to make the buffer pools resident at startup.
     pub prefault: bool,
@@ -180,7 +181,8 @@ impl ShardThreads {
             template_path: template.clone(),
         };
         let setups: Vec<_> = placements.into_iter().enumerate().map(setup).collect();
-        // Each thread gets its own heartbeat, including threads that are later abandoned.
+        // Create a new heartbeat for each launch, so that a replacement thread does not share one
+        // with the hung thread that it replaces.
         let heartbeat = || watchdog.as_ref().map(Watchdog::add_heartbeat).unwrap_or_default();
         let launch = |setup: &ShardSetup| {
             StartingShard::new(ShardSetup { heartbeat: heartbeat(), ..setup.clone() }, &main)
@@ -253,9 +255,9 @@ impl StartingShard {
         Ok(StartingShard { shard, ready, start_signal, thread })
     }
 
-    /// Waits until the shard is ready. Before Linux 6.0, glommio may never run its first task
-    /// (`glommio/interrupt.rs`), so a late thread is replaced. The abandoned thread exits by itself
-    /// if it ever becomes ready.
+    /// Waits until the shard's thread is ready. If that takes longer than `timeout`, it launches a
+    /// replacement thread, because before Linux 6.0 glommio may never run its first task (see
+    /// `glommio/interrupt.rs`). The abandoned thread exits by itself if it ever becomes ready.
     fn wait_ready_or_replace(
         mut self,
         mut timeout: Duration,

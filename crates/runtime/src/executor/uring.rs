@@ -146,7 +146,8 @@ pub(crate) fn check(runtime: Runtime) -> Result<(), UringError> {
     let mut probe = Probe::new();
     let ring = IoUring::new(2)
         .and_then(|ring| ring.submitter().register_probe(&mut probe).map(|()| ring))
-        // A seccomp filter may deny any one of the three io_uring system calls.
+        // Submit as well, so that all three io_uring system calls (setup, register and enter) are
+        // tested. A seccomp filter may deny any one of them.
         .and_then(|ring| ring.submit().map(|_| ring))
         .map_err(|source| UringError::Refused { source, facts })?;
     let lacking = required.iter().filter(|(code, _)| !probe.is_supported(*code));

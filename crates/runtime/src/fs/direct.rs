@@ -105,9 +105,11 @@ fn probe_error(dir: &Path, step: &'static str, source: io::Error) -> DirectIoErr
 /// Runs the probe, with or without O_DIRECT.
 ///
 /// The engine must still open on a full disk, so that data can be deleted. If the probe file cannot
-/// be written, there or in a read-only directory, this opens the existing file that `fallback`
-/// names, to see whether the flag is accepted. In that case, and without O_DIRECT, the file that is
-/// returned for glommio is an in-memory file.
+/// be written, because the disk is full or the directory is read-only, this only checks that the
+/// existing file that `fallback` names can be opened with the same flags.
+///
+/// The result includes a file for glommio to open. That is the probe file if it was written with
+/// O_DIRECT, and an in-memory file otherwise.
 fn try_probe(
     dir: &Path,
     direct: bool,
@@ -139,7 +141,8 @@ fn round_trip(dir: &Path, direct: OFlags) -> Result<OwnedFd, (&'static str, io::
     let path = dir.join(format!(".probe-{}", std::process::id()));
     let flags = OFlags::RDWR | OFlags::CREATE | OFlags::TRUNC | OFlags::CLOEXEC | OFlags::NOFOLLOW;
     let opened = rustix::fs::open(&path, flags | direct, Mode::from_raw_mode(0o600));
-    // Some file systems create the file and only then refuse the flag.
+    // Remove the file even if the open failed, because some file systems create it before they
+    // refuse O_DIRECT.
     let removed = std::fs::remove_file(&path);
     let file = opened.map_err(|e| ("open", e.into()))?;
     removed.map_err(|e| ("remove", e))?;

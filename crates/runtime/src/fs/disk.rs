@@ -50,7 +50,8 @@ pub(crate) struct ShardIo {
     is_reclaiming: Cell<bool>,
     /// Whether files are opened with O_DIRECT.
     direct: bool,
-    /// Taken out at shutdown, like `handle_factory`, because it holds a descriptor.
+    /// Set to `None` at shutdown, so that the directory's descriptor is closed even if something
+    /// keeps this struct alive.
     pub(crate) fast_open_dir: RefCell<Option<Arc<FastOpenDir>>>,
     /// Taken out at shutdown so that it can be closed even if leftover state of a failed partition
     /// keeps `self` alive.
@@ -75,7 +76,8 @@ pub(crate) enum ShardPhase {
 /// A shard's memory limits, fixed when the engine opens.
 #[derive(Debug, Clone, Copy)]
 pub struct MemoryLimits {
-    /// The limit on buffers from [`Disk::alloc`], including frozen ones.
+    /// The limit on the bytes of buffers from [`Disk::alloc`]. A buffer still counts after it has
+    /// been frozen into immutable bytes.
     pub write_bytes: usize,
     /// The limit on read buffers.
     pub read_bytes: usize,
@@ -154,9 +156,9 @@ impl ShardIo {
         let mut taken = pin!(self.read_budget.take(len));
         let taken = poll_fn(|cx| {
             let taken = taken.as_mut().poll(cx);
-            // Start the reclaiming task only now that this read is queued. Started earlier, it
-            // could find no waiters and exit, because its timer is due at once if the thread stalls
-            // for a moment.
+            // Start the task that reclaims leases only after this read has joined the wait queue.
+            // That task exits if it finds no waiters, and its first check can happen immediately if
+            // the thread is preempted for longer than its timer.
             if taken.is_pending() {
                 self.reclaim_while_waiting();
             }
@@ -317,7 +319,8 @@ impl Disk for RealDisk {
         .await
     }
 
-    /// Not timed, so that the I/O statistics of an idle engine stay unchanged.
+    /// Unlike other operations, this is not recorded in the I/O statistics. It runs periodically,
+    /// and would make an idle engine appear to be doing I/O.
     async fn look_up(&self, paths: Vec<PathBuf>) -> Vec<Lookup> {
         let Some(first) = paths.first() else { return Vec::new() };
         let (ops, count) = (self.io.volumes.file_ops_for(first), paths.len());

@@ -29,10 +29,12 @@ use crate::observer::ObservedOperation;
 
 /// A file on the real disk. See [`File`] for the guarantees of its operations.
 ///
-/// Every read and write is a task that owns the file and the buffer.
-/// Dropping the future loses the result, but the operation still completes. On glommio the task is
-/// spawned separately from the start, so that only one task polls glommio's future. That future
-/// keeps a clone of the waker for every poll, and panics at 32,767 clones.
+/// Every read and write is a task that owns the file and the buffer. Dropping the future loses the
+/// result, but the operation still completes.
+///
+/// On glommio the operation is always spawned as a separate task, so that the caller's unrelated
+/// wake-ups do not poll glommio's I/O future. That future stores a clone of the waker on every
+/// poll, and panics at 32,767 clones.
 pub struct RealFile {
     file: Rc<OpenFile>,
     id: Option<FileId>,
@@ -40,7 +42,7 @@ pub struct RealFile {
 
 /// The state that all operations on a file share. Dropping the last reference closes the file.
 struct OpenFile {
-    /// Taken out only to be closed.
+    /// `None` only while the file is being closed.
     handle: Option<Handle>,
     path: Rc<Path>,
     open_options: Open,
@@ -174,8 +176,9 @@ async fn close_idle_file(
         }
         return handle.close().await;
     }
-    // If there is no descriptor left for the duplicate, close on this thread. The lock is then
-    // released with the description.
+    // Keep a duplicate descriptor, so that the final, possibly slow close happens on a file thread.
+    // If duplicating fails for lack of descriptors, the close below is the final one, and also
+    // releases the flock.
     let duplicate = handle.as_fd().try_clone_to_owned().ok();
     let closed = handle.close().await;
     if let Some(duplicate) = duplicate {
@@ -244,9 +247,9 @@ impl File for RealFile {
         let failed = move |source| IoError::new(IoOp::Write, &path, source).at(at);
         let begun =
             check_block_alignment(at, bytes.as_ref().len()).and_then(|()| self.begin_operation());
-        // This task has no handle, so it cannot be cancelled, and the write can be polled in it
-        // directly. A panic inside glommio must still be reported as an error, or the caller would
-        // wait for ever.
+        // The spawned task cannot be cancelled, so the write needs no `run_detached` to protect it
+        // from being dropped. A panic inside glommio must still be caught and passed to `then` as
+        // an error, or the caller would wait for ever.
         spawn.spawn(async move {
             let outcome = match begun {
                 Ok(op_guard) => {
@@ -273,7 +276,8 @@ impl File for RealFile {
             let _permit = op_guard.volume().acquire_permit().await;
             let sync = async || op_guard.handle().fdatasync().await;
             let synced = match op_guard.file.open_options.dsync {
-                // This sync must not consume the error of a write that is waiting for its own sync.
+                // The kernel reports a write-back error to only one sync. Go through the coalescer,
+                // so that concurrent durable writes also see an error that this sync receives.
                 true => op_guard.shared_sync().write_then_sync(async { Ok(()) }, sync).await,
                 false => sync().await,
             };
@@ -309,8 +313,9 @@ impl File for RealFile {
 
     async fn is_linked(&self) -> Result<bool, IoError> {
         let is_linked = |fd: BorrowedFd<'_>| Ok(rustix::fs::fstat(fd)?.st_nlink > 1);
-        // Where the `fast_open` path is available, fstat does not block. Skip the file thread
-        // there, because every partition calls this at startup.
+        // If the shard has a `fast_open_dir`, device 0 (the data directory's file system) is ext2,
+        // ext3 or ext4, where fstat does not block. Avoid the round trip to a file thread there,
+        // because every partition calls this at startup.
         if self.device() == 0 && self.file.shard.fast_open_dir.borrow().is_some() {
             return is_linked(self.file.handle().as_fd()).map_err(|e| self.error(IoOp::Open, e));
         }

@@ -24,8 +24,8 @@ use super::fileops::panic_text;
 const STALL_TIMEOUT: Duration = Duration::from_millis(250);
 /// The maximum number of threads in a pool, including the monitor.
 pub const THREADS_MAX: usize = 64;
-/// The maximum number of additional file systems that get their own pool. Each such pool keeps at
-/// most `DEVICE_THREADS` workers while no job hangs.
+/// The maximum number of file systems, besides the data directory's, that get their own thread
+/// pool.
 const DEVICES_MAX: usize = 32;
 const DEVICE_THREADS: usize = 4;
 
@@ -48,7 +48,6 @@ struct ThreadPool {
     queue: Mutex<JobQueue>,
     /// Wakes an idle worker.
     wake_worker: Condvar,
-    /// Wakes the monitor.
     wake_monitor: Condvar,
     /// Signalled when a thread exits.
     thread_exited: Condvar,
@@ -64,9 +63,9 @@ struct JobQueue {
     idle_workers: usize,
     /// The number of live threads, including the monitor.
     threads: usize,
-    /// Whether a thread currently acts as the monitor.
+    /// Whether a thread is watching for the queue to stall because all workers hang.
     has_monitor: bool,
-    /// Whether the monitor is already timing a possible stall.
+    /// Whether the stall monitor has seen the queued jobs, and is waiting for [`STALL_TIMEOUT`].
     is_monitor_armed: bool,
     is_shutting_down: bool,
 }
@@ -232,7 +231,7 @@ impl ThreadPool {
         job
     }
 
-    /// Wakes the monitor if jobs are queued and it is not timing them yet.
+    /// Wakes the stall monitor if jobs are queued and it has not started its timeout yet.
     fn arm_monitor(&self, queue: &JobQueue) {
         if !queue.jobs.is_empty() && !queue.is_monitor_armed {
             self.wake_monitor.notify_one();

@@ -55,7 +55,8 @@ pub(crate) fn open_flags(open_options: Open, direct: bool) -> OFlags {
     flags |=
         if open_options.write || open_options.create_new { OFlags::RDWR } else { OFlags::RDONLY };
     flags.set(OFlags::CREATE | OFlags::EXCL, open_options.create_new);
-    // rustix's `OFlags::DSYNC` is `O_SYNC`, which also flushes timestamps and rules out FUA.
+    // Use libc's constant, because rustix's `OFlags::DSYNC` has the value of `O_SYNC`. That also
+    // flushes timestamps, and keeps the kernel from using a single forced-unit-access (FUA) write.
     flags.set(OFlags::from_bits_retain(libc::O_DSYNC.cast_unsigned()), open_options.dsync);
     flags.set(OFlags::DIRECT, direct);
     flags

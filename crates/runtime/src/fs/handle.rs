@@ -20,7 +20,8 @@ pub(crate) enum Handle {
 
 /// Turns descriptors into file handles of the shard's runtime.
 pub(crate) enum HandleFactory {
-    /// Holds the template file that each new handle is duplicated from. See [`fd::adopt`].
+    /// Holds an open `DmaFile`. A new handle is made by duplicating it and replacing the
+    /// duplicate's descriptor. See [`fd::adopt`].
     Glommio(DmaFile),
     Ring,
 }
@@ -72,8 +73,8 @@ impl Handle {
             (Handle::Glommio(file), Some(RuntimeBuffer::Glommio(shared))) if done == 0 => {
                 file.write_rc_at(Rc::clone(shared.data()), to).await.map_err(os_error)
             }
-            // glommio writes only whole buffers, so the remainder of a short write must be copied
-            // to a new one. So must bytes that came from a read.
+            // glommio can write only a whole `DmaBuffer`. The remainder of a short write must
+            // therefore be copied into a new one, as must bytes that are held in a read buffer.
             (Handle::Glommio(file), _) => file
                 .write_rc_at(copy_remainder::<DmaBuffer>(bytes, done), to)
                 .await
@@ -106,8 +107,9 @@ impl AsFd for Handle {
     }
 }
 
-/// Copies `bytes[done..]` into a new buffer. The copy is not charged to the budget, because waiting
-/// for budget here could deadlock with this very write.
+/// Copies `bytes[done..]` into a new buffer. The copy is not charged to the shard's memory budget.
+/// Waiting for budget could deadlock, because this write releases its own buffer only when it
+/// completes.
 fn copy_remainder<M: NativeBuffer>(bytes: &RealBytes, done: usize) -> Rc<M> {
     let rest = &bytes.as_ref()[done..];
     let mut data = M::alloc(rest.len());

@@ -6,15 +6,16 @@
 //! | `disk`, `file` | implementations of the `corelog-io` traits |
 //! | `handle` | single I/O calls on any runtime |
 //! | `writer`, `sync_method` | the ways to write durably, and the choice between them |
-//! | `shared_sync`, `synced_blocks` | the sync after a write, and tracking of the blocks that were synced |
+//! | `sync_coalescer` | lets concurrent writes to a file share one `fdatasync` |
+//! | `synced_blocks` | tracks which blocks of a file were written and synced |
 //! | `file_system` | what is safe on each kind of file system |
 //! | `volume` | keeps file systems from delaying each other |
-//! | `transfer` | retries short reads and writes |
+//! | `short_io` | retries short reads and writes |
 //! | `inflight` | counts operations in flight |
 //! | `file_threads`, `fileops`, `fd` | the thread pool and its blocking calls |
-//! | `identity` | checks whether a path still refers to the same file |
+//! | `file_identity` | checks whether a path still refers to the same file |
 //! | `fast_open` | opens and closes files on the shard when that cannot block |
-//! | `direct`, `page_cache` | the O_DIRECT probe at startup |
+//! | `direct_io_probe`, `page_cache` | the O_DIRECT probe at startup |
 
 pub(super) mod direct;
 pub(super) mod disk;

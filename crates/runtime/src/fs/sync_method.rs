@@ -50,10 +50,10 @@ impl SyncMethod {
 
 /// The number of writes in one measurement window.
 const WINDOW_WRITES: u64 = 6;
-/// The minimum and maximum number of windows between trials. The interval grows fourfold while
-/// trials confirm the choice.
+/// The minimum and maximum number of latency windows between two comparisons of all sync methods.
+/// The interval grows fourfold each time a comparison selects the same method again.
 const TRIAL_INTERVAL: [u32; 2] = [32, 1024];
-/// A trial begins early if writes have become this many times slower.
+/// The sync methods are compared again early if writes have become this many times slower.
 const SLOWDOWN_FACTOR: u64 = 3;
 
 #[derive(Clone, Copy, Default)]
@@ -70,16 +70,17 @@ impl LatencyWindow {
     }
 }
 
-/// Chooses the sync method for one kind of write. From time to time it runs a trial, which measures
-/// each method over one window of writes.
+/// Chooses the sync method for one kind of write. From time to time it compares the methods, by
+/// using each for [`WRITES_PER_LATENCY_WINDOW`] writes and measuring their latency.
 pub(super) struct SyncMethodChooser {
     /// The candidates. The first needs the least CPU, so another is chosen only if its latency is
     /// more than 20 % lower.
     methods: &'static [SyncMethod],
-    /// There are no trials while the first method is faster than this.
+    /// No other method is tried while `methods[0]` is in use and its latency is below this.
     fast_enough_us: u64,
     chosen: SyncMethod,
-    /// The chosen method's latency in the last trial.
+    /// The chosen method's latency when the methods were last compared. Slowdowns are measured
+    /// against it.
     chosen_us: u64,
     windows: [LatencyWindow; SyncMethod::ALL.len()],
     is_in_trial: bool,
@@ -134,7 +135,8 @@ impl SyncMethodChooser {
 
     fn consider_trial(&mut self, latency_us: u64) {
         if self.chosen == self.methods[0] && latency_us < self.fast_enough_us {
-            // Lower the baseline, so that any later slowdown triggers a trial.
+            // Lower the baseline, so that a later slowdown from this latency triggers a comparison
+            // of the methods.
             self.chosen_us = self.chosen_us.min(latency_us);
             return;
         }
@@ -183,7 +185,9 @@ mod tests {
     #[test]
     fn the_chooser_adapts_to_changing_latencies_with_few_trials() {
         let mut chooser = SyncMethodChooser::new(SyncMethod::ALL, 0);
-        // The phases: a quiet machine, a busy CPU, quiet again, and a drive with slow FUA writes.
+        // Each row has the latency of each method, the number of writes within which the chooser
+        // must adapt, and the index of the expected method. The rows model an idle machine, a busy
+        // CPU, an idle machine again, and a drive with slow forced-unit-access (FUA) writes.
         for (latencies_us, settles_in, best) in [
             ([200, 260, 190], 40, 0),
             ([4_000, 4_000, 300], 40, 2),

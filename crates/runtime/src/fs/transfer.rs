@@ -90,7 +90,7 @@ pub(crate) async fn write_all(
             return Ok(());
         }
     }
-    // As for reads, return the last interruption as the error.
+    // All attempts are used up. Return the last EINTR or EAGAIN, if there was one.
     Err(last.unwrap_or_else(|| io::Error::new(io::ErrorKind::WriteZero, "too many short writes")))
 }
 

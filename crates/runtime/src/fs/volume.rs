@@ -14,7 +14,8 @@ use super::writer::{WriteOptions, Writer};
 use crate::memory::budget::{Budget, Charge};
 
 /// The limit on writes and syncs in flight on each file system other than the data directory's.
-/// Each may block one of the shard's 64 kernel workers.
+/// Each such operation may block one of the shard's 64 io_uring kernel workers, and a hung file
+/// system must not occupy them all.
 const IN_FLIGHT_WRITES_MAX: usize = 24;
 
 pub(super) struct Volume {
@@ -47,7 +48,8 @@ pub(crate) struct Volumes {
     pub(super) primary: Rc<Volume>,
     pub(super) primary_device: u64,
     others: RefCell<HashMap<u64, Rc<Volume>>>,
-    /// The directories in which a file on another file system was opened.
+    /// The directories that are known to be on another file system than the data directory, because
+    /// a file was opened in them.
     directories: RefCell<HashMap<PathBuf, Rc<Volume>>>,
 }
 

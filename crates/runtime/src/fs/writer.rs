@@ -5,8 +5,8 @@
 //! `fdatasync`, on ext4 and XFS. Every other durable write is followed by `fdatasync`.
 //! [`WriteOptions::sync_mode`] is the only place that decides this.
 //!
-//! Writes that need no sync may use a thread too, because on newly allocated blocks they also wait
-//! for a kernel worker.
+//! Writes that need no sync may also be made as blocking calls on a helper thread. An asynchronous
+//! write to newly allocated blocks has to wait for a kernel worker, which a busy CPU delays.
 
 use std::cell::RefCell;
 use std::io;
@@ -26,13 +26,14 @@ use crate::memory::buffer::RealBytes;
 use crate::ring::IoThreads;
 use crate::ticks;
 
-/// Writes larger than this are measured separately from small ones.
+/// The boundary between the two size classes of writes, small and large. Latencies are measured,
+/// and a sync method is chosen, separately for each class.
 const SMALL_WRITE_BYTES: usize = 64 << 10;
 /// With at least this many writes in flight, a write uses the method that needs the least CPU. The
 /// entries are for small and large writes.
 const BUSY_QUEUE_DEPTH: [usize; 2] = [16, 4];
-/// A write without a sync cannot gain from a thread while it is faster than this. The entries are
-/// for small and large writes.
+/// Writes that need no sync are tried on a helper thread only if their latency reaches this,
+/// because faster ones would gain nothing. The entries are for small and large writes.
 const FAST_ENOUGH_US: [u64; 2] = [1_000, 2_500];
 
 /// How a write is made durable.
@@ -86,8 +87,8 @@ impl WriteOptions {
         match (self.method, self.runtime) {
             _ if !open_options.dsync => SyncMode::Never,
             _ if !(self.trusts_dsync && overwrites_synced_blocks) => SyncMode::Fdatasync,
-            // A `short` (small) file is opened for a single write, so it would gain nothing from
-            // the dsync flags.
+            // `short` marks a small file that is opened for a single write, which would gain
+            // nothing from the dsync flags.
             _ if open_options.short => SyncMode::Fdatasync,
             (Some(WriteThenSync), _) => SyncMode::Fdatasync,
             // glommio cannot set a write's flags.
@@ -188,8 +189,9 @@ impl Writer {
         let needs_fdatasync = plan.sync_mode == SyncMode::Fdatasync || plan.method == WriteThenSync;
         let with_dsync = plan.sync_mode == SyncMode::PerWrite && !needs_fdatasync;
         let once = async |done| {
-            // Bytes that came from a read may be unaligned, and only the handle's write path copies
-            // them.
+            // Bytes in a read buffer may not be aligned for O_DIRECT. They always go through
+            // `Handle::write`, which copies them into an aligned buffer, as the helper thread does
+            // not.
             if plan.method != Thread || bytes.as_write_source().is_none() {
                 return file.handle().write(bytes, done, at, with_dsync).await;
             }

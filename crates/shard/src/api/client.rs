@@ -20,8 +20,9 @@ use crate::transport::reply::{Call, CallAndReply};
 use crate::transport::request::{PartitionOp, Reader, Request};
 use crate::transport::router::{MailboxRoute, Route, ShardHandle, Shards};
 
-/// For a batch of up to this many bytes, the call keeps a reference so that the caller's thread,
-/// not the shard, frees it. Such a batch fits into glibc's per-thread allocation cache.
+/// For a batch of up to this many bytes, the append's future keeps a reference to the batch, so
+/// that the caller's thread frees it and not the shard. That is cheaper, because an allocation this
+/// small returns to glibc's per-thread cache.
 const CALLER_FREED_BATCH_BYTES_MAX: usize = 1024;
 
 /// The future of an append.
@@ -52,8 +53,8 @@ pub struct Client {
     epoch: Option<u64>,
 }
 
-/// A batch that has not been queued yet: either unverified bytes, or a batch that is already
-/// verified (`Admitted`).
+/// A batch that has not been queued for its shard yet. All variants except `Verified` hold bytes
+/// that still have to be verified.
 pub(crate) enum UnsentBatch {
     Raw(Bytes),
     /// Unverified bytes whose header already holds a partition id, offset and timestamp, which the
@@ -160,7 +161,7 @@ impl Client {
         built.map(UnsentBatch::Admitted).map_err(AppendError::Build)
     }
 
-    /// As [`Client::append`], but stores the batch only at `position`.
+    /// As [`Client::append`], but fails unless the batch would be stored exactly at `position`.
     pub fn append_if(
         &self,
         partition: PartitionId,
@@ -268,8 +269,8 @@ impl Client {
         })
     }
 
-    /// Creates a producer, whose appends keep their order across `Busy`. It shares this client's
-    /// limits.
+    /// Creates a producer, whose appends stay in order even if some of them have to wait for
+    /// capacity. It shares this client's limits.
     pub fn producer(&self, partition: PartitionId) -> Producer {
         Producer::new(self.pinned(), partition)
     }

@@ -206,9 +206,9 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardContext<P, L> {
         self.state.platform().spawn().yield_now()
     }
 
-    /// Immediately serves the requests in the mailbox, up to the limits of one drain, and returns
-    /// whether there were any. A long-running task calls this so that requests from other threads
-    /// need not wait until it ends.
+    /// Immediately serves the requests in the mailbox, up to `ShardLimits::run_requests` and
+    /// `ShardLimits::run_bytes`, and returns whether there were any. A long-running task calls this
+    /// so that requests from other threads need not wait until the task ends.
     pub fn look(&self) -> bool {
         self.state.drain().requests > 0
     }

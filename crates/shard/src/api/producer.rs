@@ -1,4 +1,4 @@
-//! One producer's appends to one partition, in order even across `Busy`.
+//! A producer, which keeps its appends to one partition in order under backpressure.
 
 use std::pin::pin;
 
@@ -49,10 +49,12 @@ impl Producer {
     /// the other errors of an append. Neither fails with `Busy`.
     ///
     /// # Cancel safety
-    /// If this future is dropped, the batch is not stored. A send that is kept but not polled loses
-    /// its position and its reservation 10 to 20 ms after it was woken. Until then, later sends may
-    /// have to wait for it, and appends may be `Busy`. Its next poll queues it again and doubles
-    /// that period, up to 1.3 s.
+    /// If this future is dropped, the batch is not stored.
+    ///
+    /// If the future is kept but not polled within 10 to 20 ms of being woken, it loses its
+    /// position in the wait queue and the capacity that was reserved for it. Until then, later
+    /// sends may have to wait for it, and appends may fail with `Busy`. When it is polled again, it
+    /// rejoins the queue and that timeout doubles, up to 1.3 s.
     pub async fn send(
         &mut self,
         batch: impl Into<Bytes>,

@@ -19,8 +19,8 @@ use crate::transport::wait_queue::{Ticket, WaitQueue};
 
 type SendResult = Result<AppendCall, AppendError>;
 
-/// Keeps a context's waiting sends in order, per partition. A position in these queues reserves no
-/// capacity.
+/// One queue per partition, which keeps the waiting sends of a `ShardContext` in call order. These
+/// queues only establish the order: joining one reserves no capacity.
 #[derive(Default)]
 pub(super) struct SendOrder(RefCell<FxHashMap<PartitionId, Weak<WaitQueue>>>);
 
@@ -55,8 +55,9 @@ impl Client {
         }
     }
 
-    /// As [`Client::send_via`], but first waits until the earlier sends to `partition` in `order`
-    /// are queued, however late their owners poll them.
+    /// As [`Client::send_via`], but first waits until all earlier sends to `partition` that are
+    /// registered in `order` have been passed to the shard. It does not overtake them even if their
+    /// futures are not being polled.
     pub(super) async fn send_in_order(
         &self,
         route: &impl Route,
@@ -72,8 +73,9 @@ impl Client {
                 Continue(unsent) => batch = unsent,
             }
         }
-        // The watchdog holds only a clone of the ticket, so it can report a shutdown but cannot
-        // revoke the queue position.
+        // Wait through the watchdog, so that a shutdown ends the wait. The watchdog drops futures
+        // that are not polled in time, so give it only a clone of this `Arc`. The send then keeps
+        // its queue position in any case.
         let position = Arc::new(order.join(partition));
         let turn = || {
             let position = Arc::clone(&position);

@@ -16,7 +16,8 @@ pub(crate) struct Budget {
     requests_max: usize,
     bytes_max: usize,
     refused: AtomicU64,
-    /// Woken when a request completes, a reply slot is freed or the mailbox is drained.
+    /// The sends that wait for capacity. The first is woken when a request completes, a reply slot
+    /// is freed or the mailbox is drained.
     pub(crate) waiters: Arc<WaitQueue>,
 }
 
@@ -122,8 +123,9 @@ impl Permit {
         })
     }
 
-    /// Charges the shard, ignoring the capacity that its waiters have reserved. On success, the
-    /// permit takes over the charge in `client`.
+    /// Charges a request of `bytes` bytes to the shard's budget, even if waiting sends have
+    /// reserved that capacity. On success, the client's permit moves from `client` into the
+    /// returned permit.
     pub(crate) fn take_ignoring_waiters(
         shard: &Arc<Budget>,
         client: &mut Option<Charge>,

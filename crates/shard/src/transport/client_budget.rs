@@ -10,7 +10,8 @@ use std::sync::{Arc, PoisonError};
 use super::sync::{AtomicBool, AtomicUsize, Mutex};
 use super::wait_queue::{Reserved, WaitQueue};
 
-/// Bounds a client's memory use. With more shards than this, several shards use the same share.
+/// The maximum number of shares into which a client's budget is divided, which bounds the memory
+/// per client. With more shards than this, several shards use the same share.
 const SHARES_MAX: usize = 64;
 
 /// The budget of a client and its clones. The alignment avoids false sharing with the `Arc`'s
@@ -24,8 +25,10 @@ pub(crate) struct ClientBudget {
     bytes_max: usize,
     /// Held while capacity moves between shares.
     transfer_lock: Mutex<()>,
-    /// Set while capacity moves between shares, so that new requests wait for the transfer to end.
-    /// Otherwise, one caller that alternates between shards could be counted in each of them.
+    /// Set while one share collects capacity from the others, so that new requests wait until that
+    /// is done. The shares are read one by one, so a caller that alternates between shards could
+    /// otherwise appear to hold capacity in several of them, and a request would be refused below
+    /// the limit.
     is_transferring: AtomicBool,
 }
 
@@ -84,8 +87,9 @@ impl ClientBudget {
     /// A request larger than the limit takes all of it, so it is accepted only when no bytes are in
     /// flight.
     pub(crate) fn take(&self, shard: usize, len: usize) -> Option<Charge> {
-        // Only appends must leave the capacity that waiting sends have reserved. Otherwise a busy
-        // producer would starve its client's polls.
+        // Appends (`len > 0`) may not use the capacity that waiting sends have reserved. Other
+        // requests may, because a busy producer would otherwise starve the polls of the same
+        // client.
         let reserved = if len > 0 { self.waiters().reserved() } else { Reserved::default() };
         self.take_unreserved(shard, len, reserved)
     }

@@ -49,7 +49,7 @@ pub struct ConsumerLag {
     pub partition: PartitionId,
     /// The consumer or group.
     pub consumer: ConsumerKey,
-    /// Retained messages after its stored offset.
+    /// The number of retained messages after the consumer's stored offset.
     pub messages: u64,
 }
 
@@ -59,7 +59,8 @@ pub struct ConsumerLag {
 pub struct ShardStats {
     /// The shard's index.
     pub shard: usize,
-    /// The totals of all its partitions, including closed and deleted ones. They never decrease.
+    /// The totals of all the shard's partitions, including closed and deleted ones. They never
+    /// decrease.
     pub counts: Counts,
     /// Partitions that are open, poisoned ones included.
     pub open: usize,

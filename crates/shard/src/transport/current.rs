@@ -25,8 +25,8 @@ pub(crate) trait PollMailbox {
     fn poll_mailbox(&self);
 }
 
-/// Polls the mailbox of this thread's shard: serves requests from other threads, up to the limits
-/// of one drain, and wakes the local tasks whose responses have arrived.
+/// Polls the mailbox of this thread's shard: serves a bounded number of requests from other
+/// threads, and wakes the local tasks whose responses have arrived.
 ///
 /// The runtime should call this between any two tasks. Otherwise a busy shard would notice such
 /// work only when the runtime next processes I/O. It takes a few nanoseconds if nothing has

@@ -94,10 +94,10 @@ impl<T> Receiver<T> {
 
     /// Completes when a message is queued or `done` returns true. Cancel-safe.
     ///
-    /// The receiver is not woken merely because `done` becomes true. The change must therefore
-    /// either result from a message that other code on this thread popped, or be followed by a
-    /// notification of the sleep state. Only one task at a time may await this, because the mailbox
-    /// stores one waker.
+    /// The waiting task is not woken merely because `done` becomes true. Code that makes it true
+    /// must therefore call `SleepState::notify`, unless that code is handling a message from this
+    /// mailbox, whose sender has already done so. Only one task at a time may await this, because
+    /// the mailbox stores one waker.
     pub(crate) async fn ready_or(&self, done: impl Fn() -> bool) {
         let Receiver { queue, sleep_state } = self;
         poll_fn(|cx| {

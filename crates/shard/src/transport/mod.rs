@@ -3,7 +3,8 @@
 //! `router` picks the shard, `request` travels through its `mailbox`, and the response returns
 //! through a `reply` slot. This layer knows neither `worker` nor `api`.
 //!
-//! The modules that `tests/loom.rs` compiles against loom's atomics import their siblings through `super`.
+//! `tests/loom.rs` includes some of these files in its own module tree, to compile them against
+//! loom's atomics. Those files must import their siblings through `super`, not `crate::transport`.
 
 pub(crate) mod budget;
 pub(crate) mod client_budget;

@@ -38,7 +38,8 @@ impl<B: AsRef<[u8]>> Lend<B> for CopyOut {
 ///
 /// The bytes reference the shard's buffers, which are released when the records and all slices
 /// cloned from them are dropped. To keep records for long, copy them with [`Records::to_owned`].
-/// Holding them does not block the shard, but at its lease limits later polls have to copy.
+/// Holding them does not block the shard, but once it has lent as much memory as its limits allow,
+/// later polls have to copy their results.
 #[must_use = "records hold on to buffers of their shard"]
 pub struct Records {
     slices: Vec<Bytes>,
@@ -97,9 +98,9 @@ impl Records {
         self.next_offset
     }
 
-    /// The visible end of the partition when the poll completed. It is below
-    /// [`Records::next_offset`] if the poll started beyond the end, so use [`Records::lag`] instead
-    /// of subtracting.
+    /// The offset after the last message that was visible to consumers when the poll completed. It
+    /// is below [`Records::next_offset`] if the poll started beyond the end, so use
+    /// [`Records::lag`] instead of subtracting.
     pub fn end_offset(&self) -> u64 {
         self.end_offset
     }
@@ -121,7 +122,8 @@ impl Records {
         &self.slices
     }
 
-    /// As [`Records::slices`], for sends that outlive this value.
+    /// As [`Records::slices`], but returns owned slices, for example for an asynchronous socket
+    /// write.
     pub fn into_slices(self) -> Vec<Bytes> {
         self.slices
     }
@@ -218,8 +220,9 @@ impl RecordBatch<'_> {
     }
 }
 
-/// Iterator over the batches of [`Records`]. A header that cannot be read (possible only if
-/// `verify_reads` is off) is an error and the last item; its position counts from the first slice.
+/// Iterator over the batches of [`Records`]. If a header cannot be parsed (possible only if
+/// `verify_reads` is off), it yields an error and then ends. The error's byte position is relative
+/// to the start of the records.
 #[derive(Debug, Clone)]
 pub struct Batches<'a> {
     /// The unread slices. The first is read from `slice_offset` onwards.

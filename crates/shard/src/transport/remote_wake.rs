@@ -46,7 +46,8 @@ impl RemoteWakeQueue {
         if let Err(waker) = self.wakers.push(waker) {
             return wake(waker);
         }
-        // `notify` begins with the fence that the protocol requires.
+        // A fence is needed between the push above and the load of `is_closed` below (see the
+        // module documentation). `notify` begins with one.
         self.sleep_state.notify();
         if self.is_closed.load(Ordering::Relaxed) {
             self.wake_until_empty();
@@ -79,8 +80,8 @@ impl RemoteWakeQueue {
     }
 }
 
-/// Calls `waker` and catches any panic. A waker is the caller's code, so its panic must not fail
-/// the responding partition.
+/// Calls `waker` and catches any panic. A waker runs the client's code, and a panic there must not
+/// take the partition that is sending the response out of service.
 pub(crate) fn wake(waker: Waker) {
     // The panic hook has already reported the message, so the error is ignored.
     let _ = catch_panic(|| waker.wake());

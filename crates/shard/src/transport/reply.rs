@@ -7,8 +7,8 @@
 //!
 //! | slot state | the shard responds | the caller drops its call | `fail_all` |
 //! | --- | --- | --- | --- |
-//! | waiting | completed, caller woken | abandoned; shard notified if `notify_on_cancel` | completed with `Closed`, caller woken |
-//! | abandoned | free | | permit released |
+//! | waiting | completed, caller woken | dropped by caller; shard notified if `notify_on_cancel` | completed with `Closed`, caller woken |
+//! | dropped by caller | free | | permit released |
 //! | completed | no change (only after `fail_all`) | free | |
 //!
 //! A slot becomes free only when both sides are done with it. No slot is allocated after
@@ -50,7 +50,8 @@ pub(crate) type CallAndReply<V, E> = (Call<V, E>, Reply<V, E>);
 
 struct Slot<V, E> {
     state: Mutex<SlotState<V, E>>,
-    /// A hint for a caller that busy-polls, so that it does not contend for the lock.
+    /// Set when the response has arrived. A busy-polling caller reads this flag instead of
+    /// contending for the lock on `state`.
     is_completed: AtomicBool,
 }
 
@@ -60,8 +61,8 @@ impl<V, E> Default for Slot<V, E> {
     }
 }
 
-/// The lock is held only to move values. No external code (a waker, or a value's destructor) runs
-/// under it, so a shard never waits for more than a few instructions.
+/// The state of a reply slot. Its mutex is held only to move values. No external code (a waker, or
+/// a value's destructor) runs under it, so a shard never waits for more than a few instructions.
 #[derive(Default)]
 enum SlotState<V, E> {
     #[default]
@@ -137,8 +138,8 @@ impl<V, E: From<Unavailable>> ReplyTable<V, E> {
     ) -> Result<CallAndReply<V, E>, Unavailable> {
         {
             let mut state = self.lock(slot);
-            // Checked under the slot's lock: either `fail_all` reaches this slot later, or this
-            // check sees the flag.
+            // `fail_all` sets `closed` and then locks each slot. Checking under the slot's lock
+            // therefore ensures that the call is either refused here or failed by `fail_all`.
             if self.closed.load(Ordering::Relaxed) {
                 // The slot need not be freed, because a closed table never uses it again.
                 return Err(Unavailable::Closed);
@@ -310,8 +311,8 @@ impl<V, E: From<Unavailable>> Call<V, E> {
             && let Some(polling) = replies.busy_poll.get()
         {
             let flag = &replies.slab.get(*slot).is_completed;
-            // Busy-poll only for a lone request. With several in flight, one wake-up serves many of
-            // them.
+            // Busy-poll only if no other request is in flight. Otherwise sleeping is cheap enough,
+            // because the cost of one wake-up is spread over several responses.
             if !flag.load(Ordering::Relaxed) && replies.budget.in_flight().0 <= 1 {
                 polling.busy_poll_for_response(|| flag.load(Ordering::Relaxed));
             }
@@ -355,8 +356,8 @@ impl<V, E: fmt::Debug> fmt::Debug for Call<V, E> {
     }
 }
 
-/// The caller's end of a slot. Dropping it frees the slot, or abandons it if the response is still
-/// pending.
+/// The caller's end of a reply slot. Dropping it frees the slot. If the response is still pending,
+/// the shard frees the slot instead when it responds.
 struct CallerSlot<V, E> {
     replies: Arc<ReplyTable<V, E>>,
     slot: u32,

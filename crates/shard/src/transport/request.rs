@@ -19,18 +19,19 @@ use crate::transport::reply::Reply;
 /// A request to a shard. Batch bytes are passed by reference, so no variant exceeds a few cache
 /// lines.
 pub(crate) enum Request {
-    /// An operation on a partition, with the deletion epoch in which the caller chose the partition
-    /// id. See `worker/epoch.rs`.
+    /// An operation on a partition. The `u64` is the deletion epoch (the number of partition
+    /// deletions so far) at the time when the caller chose the partition id. The shard refuses the
+    /// operation if that partition has been deleted since. See `worker/deletion_epoch.rs`.
     PartitionOp(PartitionId, u64, PartitionOp),
-    /// Reports that the partition was deleted in the given epoch, so that requests from earlier
-    /// epochs are refused.
+    /// Reports that the partition was deleted. The `u64` is the new deletion epoch (the number of
+    /// deletions so far). Requests for this id that carry an earlier epoch are refused.
     Retire(PartitionId, u64),
     Open(Box<OpenRequest>),
     Close {
         partition: PartitionId,
         reply: Reply<(), ControlError>,
     },
-    /// Recovers in place a partition that has had a fault.
+    /// Runs recovery on a poisoned partition, so that it accepts appends again.
     Reopen {
         partition: PartitionId,
         reply: Reply<OpenReport, ControlError>,
@@ -79,7 +80,7 @@ pub(crate) enum LogChange {
 pub(crate) enum Reader {
     /// A consumer, which accepts batches of up to this many bytes.
     Consumer(u32),
-    /// Replication, which reads whole batches, including those beyond the visible end.
+    /// Replication, which reads whole batches, including those that consumers may not see yet.
     Replicator,
 }
 
@@ -169,7 +170,7 @@ pub(crate) enum PartitionOp {
     SetPolicy(Policy),
 }
 
-/// The topic settings that a partition follows. They are sent to it whenever they change.
+/// The topic settings that apply to a partition. They are sent to it whenever they change.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Follow {
     /// The retention rule for the topic's messages.

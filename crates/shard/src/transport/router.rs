@@ -33,7 +33,8 @@ const STATS_IN_FLIGHT: usize = 16;
 #[derive(Clone)]
 pub struct Shards {
     handles: Arc<[Arc<ShardHandle>]>,
-    /// The deletion epoch: the number of partition deletions so far. See `worker/epoch.rs`.
+    /// The number of partition deletions so far. Requests carry this number, so that they cannot
+    /// reach a new partition that reuses a deleted id. See `worker/deletion_epoch.rs`.
     epoch: Arc<AtomicU64>,
     pub(crate) devices: corelog_storage::Devices,
 }
@@ -61,7 +62,6 @@ pub(crate) struct ShardHandle {
     pub(crate) appends: Arc<ReplyTable<corelog_storage::Appended, AppendError>>,
     /// Takes reserved capacity back from waiting sends that are no longer polled.
     pub(crate) watchdog: Arc<Watchdog>,
-    /// Set when the shard should start the watchdog's task.
     pub(crate) is_watchdog_due: Arc<AtomicBool>,
     pub(crate) polls: Arc<ReplyTable<Records, PollError>>,
     /// Set when a caller dropped a long poll, but the mailbox was too full for the cancellation.
@@ -266,9 +266,9 @@ impl Shards {
         handle.call(&handle.usage, None, &MailboxRoute, |reply| Request::Usage { scope, reply })
     }
 
-    /// As [`Self::figures`] for all partitions of the shard, but in bounded time. It omits deferred
-    /// partitions that are not empty, and leaves slow measurements of sealed segments to a
-    /// background task.
+    /// As [`Self::figures`] for all partitions of the shard, but in bounded time. It omits
+    /// non-empty partitions that have not been opened yet. If determining the sizes of sealed
+    /// segments takes long, it responds without them, and a background task finishes that work.
     ///
     /// # Panics
     /// When there is no such shard.
@@ -315,12 +315,13 @@ pub(crate) trait Route {
     /// preparing a request that would be refused.
     fn is_full(&self, to: &ShardHandle, reserved: usize) -> bool;
 
-    /// True if requests to this shard bypass its mailbox.
     fn is_direct(&self, _to: &ShardHandle) -> bool {
         false
     }
 
-    /// The deletion epoch that requests on this route carry, if the route is pinned to one.
+    /// The deletion epoch (the number of partition deletions) that was recorded when this route was
+    /// pinned, or `None` if it is not pinned. Requests fail for partitions deleted after that
+    /// point.
     fn epoch(&self) -> Option<u64> {
         None
     }

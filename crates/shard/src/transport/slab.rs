@@ -13,7 +13,8 @@ use super::sync::{AtomicU32, Mutex, OnceLock};
 const FIRST_CHUNK_BITS: u32 = 6;
 /// The capacity is at most 2^20 slots.
 const CAPACITY_BITS: u32 = 20;
-/// A slab grows to at most 2^11 times its capacity.
+/// If all slots are in use, a slab grows beyond the capacity that it was created for, by a factor
+/// of at most 2^11.
 const EXCESS_BITS: u32 = 11;
 const CHUNKS_MAX: usize = (1 + CAPACITY_BITS - FIRST_CHUNK_BITS + EXCESS_BITS) as usize;
 
@@ -68,9 +69,11 @@ impl<S: Default> Slab<S> {
         &self.entry(slot).item
     }
 
-    /// Iterates over all existing slots, whether in use or not. The iteration may miss a slot that
-    /// is created concurrently, but the thread that takes that slot then sees everything that the
-    /// caller stored before this call.
+    /// Iterates over all existing slots, whether in use or not.
+    ///
+    /// It may miss slots that another thread adds concurrently. Because both threads lock
+    /// `chunk_count`, a thread that takes such a slot sees all writes made before this call.
+    /// `ReplyTable::fail_all` relies on this for its `closed` flag.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &S> {
         let chunk_count = *self.chunk_count.lock().unwrap_or_else(PoisonError::into_inner);
         self.chunks[..chunk_count]

@@ -34,8 +34,9 @@ impl Shards {
         self.call_journal(index, |reply| JournalRequest::Restore(replays, reply))
     }
 
-    /// Puts the journal of shard `index` into automatic mode, in which it decides by cost which
-    /// batches to take. It calls `bell` when its file is worth creating.
+    /// Puts the journal of shard `index` into automatic mode, in which batches go through the
+    /// journal only when that is estimated to be cheaper than writing them to their segments. The
+    /// journal calls `bell` to request that its file be created.
     pub fn automate_journal(&self, index: usize, bell: Bell) -> Call<(), ControlError> {
         self.call_journal(index, |reply| JournalRequest::MakeAutomatic(bell, reply))
     }
@@ -59,9 +60,9 @@ impl Shards {
         self.send_without_reply(id, Request::Journal(Box::new(JournalRequest::Forget(incarnation))))
     }
 
-    /// Makes requests to these partitions of shard `index` wait until [`Shards::admit`]. The first
-    /// request to each partition calls `bell`, on the shard's thread. Closing a partition ends its
-    /// deferral.
+    /// Registers `partitions` of shard `index` to be opened on first use. The first request to each
+    /// partition calls `bell` on the shard's thread, to ask for it to be opened. Requests then wait
+    /// until [`Shards::admit`] is called or the partition is closed.
     pub fn defer(
         &self,
         index: usize,
@@ -85,7 +86,8 @@ impl Shards {
         )
     }
 
-    /// Ends a deferral, after the partition was opened or failed to open.
+    /// Lets the requests to a partition that was passed to [`Shards::defer`] proceed. Call it after
+    /// the partition was opened or failed to open.
     ///
     /// # Errors
     /// `Busy` if the mailbox is full: call again.

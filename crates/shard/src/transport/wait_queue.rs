@@ -5,8 +5,8 @@
 //! releases capacity updates the counter and then checks for waiters. Each has a fence between its
 //! two steps, so at least one of them sees the other.
 //!
-//! A ticket that is not polled blocks the queue, so futures that callers own must wait through the
-//! `watchdog`.
+//! A waiter whose future is no longer polled blocks everyone after it. Futures that are handed to
+//! users must therefore wait through the `watchdog`, which removes such waiters after a timeout.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -39,7 +39,8 @@ struct Tickets {
     bytes: usize,
 }
 
-/// A position in the queue. Dropping the first one wakes the next.
+/// A waiter's position in a [`WaitQueue`]. Dropping the ticket leaves the queue, and wakes the next
+/// waiter if this one was first.
 pub(crate) struct Ticket {
     queue: Arc<WaitQueue>,
     number: u64,

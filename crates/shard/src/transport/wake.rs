@@ -59,11 +59,13 @@ impl SleepState {
     /// Wakes the receiver if it sleeps, and returns whether it did. A sender calls this after each
     /// push.
     ///
-    /// A delayed sender may clear the flag of one sleep and take the waker of a later one. The
-    /// receiver then wakes spuriously and registers again.
+    /// A sender may be preempted between clearing the flag and taking the waker, while the receiver
+    /// wakes up and goes to sleep again. That is harmless: the receiver is woken spuriously, and
+    /// registers its waker again.
     pub(crate) fn notify(&self) -> bool {
         fence(Ordering::SeqCst);
-        // The load keeps the flag's cache line shared while the receiver is busy.
+        // Load before swapping, so that senders do not write to the flag's cache line while the
+        // receiver is awake.
         if !self.sleeping.load(Ordering::Relaxed) || !self.sleeping.swap(false, Ordering::AcqRel) {
             return false;
         }

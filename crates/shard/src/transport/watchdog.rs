@@ -16,11 +16,13 @@ use std::time::Duration;
 use super::current::Waiter;
 use super::sync::{Mutex, MutexGuard};
 
-/// The interval between checks, and the first grace period.
+/// The interval between the watchdog's checks. It is also the initial grace period: the time within
+/// which a future must be polled after it was woken.
 const TICK: Duration = Duration::from_millis(10);
 const GRACE_TICKS_MAX: u32 = 128;
 
-/// Watches the futures that wait for one budget. For Corelog's own crates; not a stable API.
+/// Takes reserved capacity back from waiting futures that are no longer polled. For Corelog's own
+/// crates; not a stable API.
 pub struct Watchdog {
     state: Mutex<WatchdogState>,
     spawn_run: Box<dyn Fn(Arc<Watchdog>) + Send + Sync>,
@@ -165,7 +167,8 @@ impl Watchdog {
     }
 }
 
-/// Passes a wake-up on to the caller, and starts the grace period.
+/// The waker of a watched future. It wakes the task that owns the future, and starts the grace
+/// period within which that task must poll it.
 struct EntryWaker {
     watchdog: Arc<Watchdog>,
     id: u64,

@@ -1,5 +1,5 @@
-//! Partitions that are opened on first use. Their requests wait here, in order, until the deferral
-//! ends.
+//! Deferred partitions, which are opened on first use instead of at startup. Requests to such a
+//! partition are queued here, in order, until it has been opened.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -15,9 +15,10 @@ use crate::transport::records::Lend;
 use crate::transport::request::PartitionOp;
 use crate::worker::shard::{BytesOf, ShardState};
 
-/// The maximum number of deferred partitions that one usage request asks to have opened at a time.
+/// A request for storage usage has to open the deferred partitions that it covers. It asks for at
+/// most this many at a time.
 const OPEN_REQUESTS_AT_ONCE: usize = 64;
-/// How often a usage request checks whether its deferred partitions have been opened.
+/// How often a request for storage usage checks whether the partitions that it needs are open.
 const OPEN_CHECK_INTERVAL: Duration = Duration::from_millis(1);
 
 struct DeferredEntry {
@@ -88,21 +89,22 @@ impl DeferredPartitions {
         requested.clone()
     }
 
-    /// Ends the deferral and returns the queued operations.
+    /// Stops treating the partition as deferred, and returns the operations that were queued for
+    /// it.
     pub(crate) fn remove(&self, id: PartitionId) -> Option<Vec<PartitionOp>> {
         self.entries.borrow_mut().remove(&id).map(|entry| entry.waiting)
     }
 
-    /// Ends the deferral of a partition that is closed before it was opened, and refuses its queued
-    /// operations. Returns false if it was not deferred.
+    /// Handles a partition that is closed before it was ever opened: removes it and refuses its
+    /// queued operations. Returns false if it was not deferred.
     pub(crate) fn close(&self, id: PartitionId) -> bool {
         let Some(waiting) = self.remove(id) else { return false };
         waiting.into_iter().for_each(|op| drop(op.refuse(Unavailable::UnknownPartition(id))));
         true
     }
 
-    /// Returns the deferred partitions in `scope` whose `is_empty` flag has the given value, sorted
-    /// by id.
+    /// Returns the deferred partitions in `scope`, sorted by id: those known to be empty if
+    /// `is_empty` is true, otherwise the rest.
     pub(crate) fn in_scope(&self, scope: Scope, is_empty: bool) -> Vec<PartitionId> {
         let first = match scope {
             Scope::All => PartitionId::new(0, 0, 0),
@@ -121,8 +123,8 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
         self.deferred.remove(id).into_iter().flatten().for_each(|op| self.dispatch(id, op));
     }
 
-    /// Requests that the partitions `ids` be opened, and waits until their deferrals end or the
-    /// shard shuts down.
+    /// Requests that the partitions `ids` be opened. Waits until each has been opened, has failed
+    /// to open or was closed, or until the shard shuts down.
     pub(crate) async fn wait_until_opened(&self, ids: &[PartitionId]) {
         for ids in ids.chunks(OPEN_REQUESTS_AT_ONCE) {
             for id in ids {

@@ -1,14 +1,15 @@
 //! Keeps a request for a deleted partition from reaching a later one with the same id.
 //!
-//! The epoch counts deletions. A request carries the epoch in which its caller chose the partition
-//! id, and the owner refuses it if that id was retired since.
+//! The deletion epoch is the number of partition deletions so far. A request carries the epoch in
+//! which its caller chose the partition id, and the owning shard refuses it if a partition with
+//! that id has been deleted since.
 
 use std::collections::HashMap;
 
 use crate::placement::PartitionId;
 
-/// The epoch in which each partition id was last retired on one shard. The lowest free id is reused
-/// first, so the map grows no larger than the set of ids that were ever in use.
+/// For each partition id of one shard, the epoch in which it was last deleted. Entries are never
+/// removed. The map stays small nevertheless, because the catalog reuses the lowest free id first.
 #[derive(Default)]
 pub(crate) struct RetiredIds {
     epochs: HashMap<PartitionId, u64>,
@@ -21,7 +22,7 @@ impl RetiredIds {
         self.latest = self.latest.max(epoch);
     }
 
-    /// True if `id` was retired after `epoch`.
+    /// True if a partition with this `id` was deleted after `epoch`.
     pub(crate) fn is_retired_since(&self, id: PartitionId, epoch: u64) -> bool {
         epoch < self.latest && self.epochs.get(&id).is_some_and(|retired| epoch < *retired)
     }

@@ -18,7 +18,6 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The maximum number of partitions that are checked per interval. Any others are checked in the
 /// following intervals.
 const PARTITIONS_PER_CHECK_MAX: usize = 1024;
-/// The number of path lookups in one request to the disk.
 const LOOKUPS_PER_REQUEST: usize = 64;
 
 /// The subject of a file check. Each target has at most one check in flight, so a device that hangs

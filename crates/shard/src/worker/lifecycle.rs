@@ -107,7 +107,8 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
         group.wait_until_idle().await;
     }
 
-    /// Opens a partition whose id is reserved, then serves the requests that waited for it.
+    /// Opens a partition that `begin_opening` has marked as opening, then serves the requests that
+    /// waited for it.
     async fn open_one(
         self: &Rc<Self>,
         id: PartitionId,

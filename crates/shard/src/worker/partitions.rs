@@ -12,13 +12,15 @@ pub(crate) type OpenPartition<P> = Partition<P, AppendReply>;
 
 /// The state of one partition. An id that is not in the map is unknown.
 enum PartitionState<P: Platform> {
-    /// The partition is being opened. Requests wait here in order, bounded by the in-flight limits.
-    /// Returning `Busy` instead would let a later request overtake the refused one. The failure of
-    /// the previous attempt is reported until this one succeeds.
+    /// The partition is being opened. Requests are queued in the first field, bounded by the
+    /// in-flight limits. Refusing them with `Busy` instead would let a later request overtake a
+    /// refused one. The second field is the failure of the previous attempt to open it, which
+    /// statistics report until this attempt ends.
     Opening(Vec<PartitionOp>, Option<FailureReason>),
     Serving(OpenPartition<P>),
-    /// The partition is being truncated, reset or recovered. Requests wait in order, and statistics
-    /// and health are still reported from the old instance.
+    /// The partition is being truncated, reset or recovered, which will replace this
+    /// `OpenPartition`. Until then, requests are queued in order, and statistics and health are
+    /// read from the old one.
     Paused(OpenPartition<P>, Vec<PartitionOp>),
     /// The partition has had a fault, and its I/O must end before it is recovered. It serves polls
     /// until then.
@@ -53,8 +55,8 @@ impl<P: Platform> PartitionState<P> {
     }
 }
 
-/// The result of routing an operation to its partition. The caller sends any refusal after it has
-/// released its borrows.
+/// The result of routing an operation to its partition. A refused operation is returned, so that
+/// the caller can send the error after it has released its borrow of the partition table.
 pub(crate) enum RouteResult<P: Platform> {
     Ready(OpenPartition<P>, PartitionOp),
     Refused(PartitionOp, Unavailable),
@@ -63,7 +65,8 @@ pub(crate) enum RouteResult<P: Platform> {
 }
 
 pub(crate) struct Partitions<P: Platform> {
-    /// The catalog assigns the ids, so the hash need not resist chosen keys.
+    /// A fast non-cryptographic hash is safe here, because clients cannot choose colliding ids: the
+    /// catalog assigns them.
     entries: FxHashMap<PartitionId, PartitionState<P>>,
 }
 
@@ -126,7 +129,7 @@ impl<P: Platform> Partitions<P> {
         }
     }
 
-    /// Returns the partition if it is open and neither paused nor draining.
+    /// Returns the partition if it is open, and neither paused nor about to be reopened.
     pub(crate) fn get(&self, id: PartitionId) -> Option<OpenPartition<P>> {
         match self.entries.get(&id) {
             Some(PartitionState::Serving(partition)) => Some(partition.clone()),
@@ -198,8 +201,8 @@ impl<P: Platform> Partitions<P> {
         }
     }
 
-    /// Marks a poisoned partition as draining and returns it, so that it can be closed and
-    /// recovered.
+    /// Marks a poisoned partition as waiting for its I/O to end, and returns it so that it can be
+    /// closed and recovered.
     pub(crate) fn begin_draining(
         &mut self,
         id: PartitionId,
@@ -260,7 +263,7 @@ impl<P: Platform> Partitions<P> {
         }
     }
 
-    /// The open partitions, including paused and draining ones, sorted by id.
+    /// The open partitions, including those that are paused or about to be reopened, sorted by id.
     pub(crate) fn open_partitions(&self) -> Vec<(PartitionId, &OpenPartition<P>)> {
         let mut open: Vec<_> =
             self.entries.iter().filter_map(|(id, entry)| Some((*id, entry.instance()?))).collect();

@@ -22,7 +22,8 @@ use crate::worker::shard::{BytesOf, ShardState};
 /// The number of bytes that consecutive polls may return inline. The next poll then runs as a task,
 /// so that a polling loop on the shard lets other tasks run.
 const INLINE_BYTES_MAX: usize = 4 << 20;
-/// The minimum number of bytes that a poll counts towards the inline limit.
+/// Each poll that is served inline counts as at least this many bytes towards
+/// [`INLINE_POLL_BUDGET_BYTES`], so that a loop of small polls also yields.
 const CHARGED_BYTES_MIN: usize = 64 << 10;
 
 /// The state that decides whether a poll may be served inline, without a task.
@@ -123,8 +124,8 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
                 Some(polled) => state.reply_to_poll(id, polled, reply),
                 None => {}
             }
-            // The end of a task is a cheap moment to check the mailbox. A shard that is busy with
-            // reads would otherwise check it late.
+            // Serve any requests that have arrived meanwhile. That is cheap here, and they would
+            // otherwise wait for the main loop, which runs late if the shard has many poll tasks.
             state.drain();
         });
     }
@@ -148,8 +149,9 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
                 };
                 what.zip(timer).into_iter().for_each(|(what, timer)| timer.report_latency(what));
             }
-            // Replication reads only to learn what a replica holds, so missing offsets (a hole) are
-            // not reported here. Repair reports any hole that it cannot fill.
+            // A replica may lack some offsets (a hole). Replication reads the log to find out which
+            // offsets it has, so a hole is not reported as damage here. The repair reports any hole
+            // that it cannot fill.
             Err(error) if error.is_hole() && matches!(reader, Reader::Replicator) => {}
             Err(error @ (Corrupt { .. } | Unreadable { .. })) => {
                 self.reporter.report_event(id, &ShardNotice::Damaged(error));

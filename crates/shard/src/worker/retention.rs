@@ -45,8 +45,8 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
         if self.retention_rules.is_task_running.replace(true) {
             return;
         }
-        // The task must not keep the shard alive or delay its shutdown, so it holds a weak
-        // reference and is not counted.
+        // The task must not keep the shard alive or delay its shutdown. It therefore holds a weak
+        // reference, and bypasses `ShardState::spawn`, whose tasks a shutdown waits for.
         let (state, platform) = (Rc::downgrade(self), self.platform().clone());
         self.platform().spawn().spawn(async move {
             loop {

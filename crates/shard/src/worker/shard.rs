@@ -228,8 +228,8 @@ impl<P: Platform, L> ShardState<P, L> {
     async fn wait_for_work(&self) {
         let ShardHandle { wake_queue, is_watchdog_due, .. } = &*self.endpoint.handle;
         let has_work = || !wake_queue.is_empty() || is_watchdog_due.load(Ordering::Relaxed);
-        // Another task may have drained the mailbox and served the shutdown request. The push of
-        // that request still wakes this loop, which then finds the mailbox empty.
+        // Also stop waiting if the shard is shutting down. Another task may have taken the shutdown
+        // request from the mailbox, in which case this loop is woken but finds the mailbox empty.
         let mut ready =
             pin!(self.endpoint.inbox.ready_or(|| self.is_shutting_down() || has_work()));
         poll_fn(|cx| {
@@ -245,7 +245,8 @@ impl<P: Platform, L> ShardState<P, L> {
     fn start_watchdog_if_due(&self) {
         let ShardHandle { watchdog, is_watchdog_due, .. } = &*self.endpoint.handle;
         if is_watchdog_due.load(Ordering::Relaxed) {
-            // The flag is not set again until the watchdog task spawned here has ended.
+            // Clearing the flag cannot lose a request, because it is not set again until the
+            // watchdog task spawned below has ended.
             is_watchdog_due.store(false, Ordering::Relaxed);
             let (watchdog, platform) = (Arc::clone(watchdog), self.platform().clone());
             let run = async move { watchdog.run(|tick| platform.clock().sleep(tick)).await };

@@ -17,8 +17,8 @@ use crate::worker::shard::{BytesOf, ShardState};
 /// The number of partitions to process before yielding to other tasks.
 const PARTITIONS_PER_YIELD: usize = 64;
 
-/// The maximum number of intervals for which a `KnownUsage` request waits for the segment
-/// measurement that it started. It then responds with what is known.
+/// How many times a `CachedStorageUsage` request sleeps while a background task determines the
+/// sizes of sealed segments. After that, it responds with the sizes that are known so far.
 const MEASUREMENT_CHECKS_MAX: usize = 50;
 const MEASUREMENT_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 
@@ -78,8 +78,8 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardState<P, L> {
         });
     }
 
-    /// Responds with the usage of all partitions that need not be opened first. A slow disk delays
-    /// the response only briefly.
+    /// Responds with the storage usage of all partitions that are open or known to be empty. The
+    /// wait for unknown segment sizes is bounded, so a slow disk delays the response only briefly.
     pub(crate) fn serve_known_usage(
         self: &Rc<Self>,
         reply: Reply<Vec<(PartitionId, Figures)>, ControlError>,

@@ -104,8 +104,8 @@ async fn send(watchdog: &Arc<Watchdog>, shard: &Arc<Budget>) -> bool {
 #[test]
 fn an_unpolled_send_does_not_block_the_next_waiter() {
     check(|| {
-        // The watchdog's sleeps end immediately, so even the send that is being polled can lose its
-        // queue position.
+        // The watchdog's sleeps end immediately in this model, so its timeout can also expire for
+        // the send that is polled normally. That send must then rejoin the queue.
         let watchdog = Watchdog::new(|watchdog| {
             spawn(move || block_on(watchdog.run(|_| async {})));
         });

@@ -12,9 +12,9 @@ use corelog_io::{Clock, IoOp, Platform, Spawn};
 use corelog_shard::ClientLimits;
 use corelog_storage::{Ack, LogConfig};
 
-/// CON-5, two appends get the same offset: sixteen tasks append to one partition, each at its own
-/// pace. Offsets are unique and dense, each batch is at its acknowledged offset, and each task's
-/// batches are stored in call order.
+/// Guards against two appends getting the same offset (CON-5 in `known-failures.md`). Sixteen tasks
+/// append to one partition, each at its own pace. Offsets must be unique and consecutive, each
+/// batch must be at its acknowledged offset, and each task's batches must be stored in call order.
 #[test]
 fn concurrent_appends_to_one_partition_get_unique_consecutive_offsets() {
     const TASKS: u64 = 16;
@@ -70,9 +70,9 @@ fn concurrent_appends_to_one_partition_get_unique_consecutive_offsets() {
     }
 }
 
-/// CON-7, a sync inside a critical section: every sync of one partition takes 200 ms. This delays
-/// neither appends to another partition on the same shard nor polls of the slow partition, and the
-/// waiting appends share syncs.
+/// Guards against syncing inside a critical section (CON-7 in `known-failures.md`). Every sync of
+/// one partition takes 200 ms. This must delay neither appends to another partition on the same
+/// shard nor polls of the slow partition, and the waiting appends must share syncs.
 #[test]
 fn a_slow_sync_delays_only_the_appends_that_wait_for_it() {
     let sim = Sim::new(3);
@@ -104,8 +104,9 @@ fn a_slow_sync_delays_only_the_appends_that_wait_for_it() {
     });
 }
 
-/// CON-8, two flushes of one buffer: eight tasks flush while others append and the timer flushes
-/// too. Nothing is stored twice or misplaced, and each flush covers what came before it.
+/// Guards against flushing one buffer twice (CON-8 in `known-failures.md`). Eight tasks append and
+/// flush concurrently, and the flush timer runs too. Nothing may be stored twice or misplaced, and
+/// each flush must cover the appends before it.
 #[test]
 fn flushes_from_many_tasks_store_everything_once() {
     for seed in 0..10 {
@@ -145,8 +146,9 @@ fn flushes_from_many_tasks_store_everything_once() {
     }
 }
 
-/// CON-2, a reader blocks writers: poll results are held while the log rolls over to new segments
-/// and closes. Neither operation waits for them, and they stay readable.
+/// Guards against a reader blocking writers (CON-2 in `known-failures.md`). Poll results are held
+/// while the log rolls over to new segments and closes. Neither operation may wait for them, and
+/// they must stay readable.
 #[test]
 fn held_records_block_neither_segment_rollover_nor_close() {
     let sim = Sim::new(4);

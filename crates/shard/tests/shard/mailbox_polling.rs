@@ -71,7 +71,9 @@ fn a_mailbox_poll_drains_once_and_leaves_the_rest_to_the_main_loop() {
         let call_wakes = Arc::new(WakeCounter::default());
         let send_request = || on_other_thread(|| client.watermarks(id(0)));
         let mut call = send_request();
-        // The push wakes the main loop, but a runtime would notice that only when it processes I/O.
+        // Sending the request has called the main loop's waker. The test does not poll that loop
+        // yet, because a real runtime notices a wake-up from another thread only when it processes
+        // I/O.
         assert_eq!(loop_wakes.count(), 1);
         assert!(poll(Pin::new(&mut call), &call_wakes).is_pending());
         glance();

@@ -135,7 +135,8 @@ fn unpolled_sends_release_their_reservations_and_complete_later() {
                 assert_pending(send.as_mut());
             }
             first.await.unwrap();
-            // This pause would be too short if the watchdog needed one grace period per send.
+            // The watchdog must revoke the reservations of all 50 unpolled sends together. Timing
+            // them out one after another, at 10 ms or more each, would take longer than this pause.
             sleep_ms(&sim, 100).await;
             for client in [&client, &shards.client(&client_limit)] {
                 client.append(id(0), batch([0]), Ack::Written).await.unwrap();
@@ -160,8 +161,10 @@ fn a_large_send_on_a_slow_executor_is_not_starved() {
         let mut producer = client.producer(id(0));
         let mut large = pin!(producer.send(batch(1..100), Ack::Written));
         let mut rounds = 0;
-        // Each round puts a small append in flight before the large send is polled. The loop ends
-        // once the send's reservation outlasts a round, so that the small append is refused.
+        // The large send is polled only every 100 ms, so the watchdog revokes its reserved
+        // capacity, and the next small append takes it. The watchdog's timeout doubles each time.
+        // Once it exceeds 100 ms, the reservation survives, the small append is refused, and the
+        // loop ends.
         while client.append(id(0), batch([0]), Ack::Written).refusal().is_none() {
             assert_pending(large.as_mut());
             sleep_ms(&sim, 100).await;

@@ -323,8 +323,8 @@ fn a_shard_with_a_busy_mailbox_yields_to_other_tasks() {
         for call in calls {
             call.await.unwrap();
         }
-        // The 1000 requests take 100 drains, and on average the executor runs the shard and this
-        // task equally often.
+        // The shard yields after every 10 of the 1000 requests, so 100 times. The executor runs the
+        // shard and this task equally often on average, so about 100 turns are expected.
         assert!(turns >= 50, "{turns} turns in {} us", clock.now_us() - start);
     });
 }

@@ -78,8 +78,8 @@ fn stop_shard_threads(shards: &Shards, threads: Vec<JoinHandle<()>>) {
     threads.into_iter().for_each(|thread| thread.join().unwrap());
 }
 
-/// Appends `each` numbered batches, several at a time, and retries after `Busy`. Returns how often
-/// it got `Busy`.
+/// Appends `batch_count` numbered batches, several at a time, and retries after `Busy`. Returns how
+/// often it got `Busy`.
 fn produce(client: &Client, partition: u32, producer_id: u64, each: u64) -> u64 {
     let mut producer = client.producer(id(partition));
     let (mut calls, mut busy) = (Vec::new(), 0);
@@ -199,8 +199,8 @@ fn calls_that_race_with_shutdown_all_complete() {
 fn requests_between_two_shards_lose_no_response() {
     const TASKS: usize = 3;
     let each = campaign_size(400, 3_000);
-    // The wake queue is smaller than the number of waiting tasks, so the responding thread wakes
-    // some of them directly.
+    // This limit also sizes the queue through which other threads wake a shard's tasks. With more
+    // tasks than that, the queue overflows, so the responding thread wakes some of them directly.
     let limits = ShardLimits { mailbox_requests: 2, ..ShardLimits::default() };
     let (done, all_done) = mpsc::channel();
     let (shards, threads) = start_shard_threads_with(2, 2, &limits, move |context| {

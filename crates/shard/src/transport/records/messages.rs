@@ -87,8 +87,9 @@ impl fmt::Debug for Record {
     }
 }
 
-/// Iterator over the messages of [`Records`](super::Records). A damaged layout (possible only if
-/// `verify_reads` is off) is an error and the last item; its position counts from the first slice.
+/// Iterator over the messages of [`Records`](super::Records). If a batch is malformed (possible
+/// only if `verify_reads` is off), it yields an error and then ends. The error's byte position is
+/// relative to the start of the records.
 #[derive(Clone, Default)]
 pub struct Messages {
     /// The unread bytes. No slice is empty.
@@ -116,9 +117,9 @@ impl Messages {
     fn begin_batch(&mut self) -> Result<(), FormatError> {
         let header = BatchHeader::parse(self.contiguous(BATCH_HEADER_LEN)?)?;
         self.take(BATCH_HEADER_LEN);
-        // Assign offsets by counting messages, as polls do. The stored values are unreliable: a
-        // sliced batch keeps its original `base_offset`, and the `offset_delta`s of a batch adopted
-        // from another server may be arbitrary.
+        // Compute each message's offset by counting, because the stored values are unreliable. If a
+        // poll starts in the middle of a batch, the header keeps its original `base_offset`. In a
+        // batch that another server wrote, the frames' `offset_delta`s may be arbitrary.
         self.next_offset = self.next_offset.max(header.base_offset);
         self.batch = CurrentBatch {
             messages_left: header.message_count,
@@ -135,7 +136,8 @@ impl Messages {
         }
         let CurrentBatch { messages_left, bytes_left, timestamp, origin_timestamp } = self.batch;
         let stated = Frame::stated(self.contiguous(FRAME_HEADER_LEN)?);
-        // `Frame::parse` reports a bad header, or a length that runs past the batch.
+        // A bad frame header, or a length that runs past the batch, needs no check here:
+        // `Frame::parse` reports both below.
         let len = stated.map_or(FRAME_HEADER_LEN, |(_, len)| len as usize).min(bytes_left);
         let delta = Frame::parse(self.contiguous(len)?)?.timestamp_delta();
         if messages_left == 1 && len < bytes_left {

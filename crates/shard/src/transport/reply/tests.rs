@@ -129,7 +129,8 @@ fn fail_all_fails_pending_calls_and_refuses_new_ones() {
     drop(read);
     late.send(Ok(1));
     assert!(matches!(unread.wait(), Err(PollError::Closed)));
-    // A leaked executor never drops its replies. The call has completed regardless.
+    // Simulate a leaked executor, which never drops its replies. The call above has completed
+    // without that drop.
     mem::forget(never);
 }
 

@@ -20,7 +20,7 @@ use corelog_storage::{
 
 use crate::common::*;
 
-/// Half the IOPS of a default cloud volume, which is one shard's share if there are two.
+/// Half the IOPS of a default cloud volume: what each shard gets if two shards share the volume.
 const IOPS: u64 = 1_500;
 const BANDWIDTH: u64 = 64_000_000;
 

@@ -17,7 +17,8 @@ fn a_roll_does_not_stall_appends_for_a_whole_segment_flush() {
             slowest = slowest.max(sim.clock().elapsed() - began);
         }
         assert!(slowest < Duration::from_millis(60), "{slowest:?}");
-        // Flushing the segment's 192 MiB from the device's cache alone takes 403 ms.
+        // Flushing the segment's 192 MiB from the device's cache takes 403 ms by itself, so this
+        // limit leaves little time for anything else.
         assert!(sim.clock().elapsed() < Duration::from_millis(500), "{:?}", sim.clock().elapsed());
     });
 }

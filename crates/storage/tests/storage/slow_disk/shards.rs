@@ -10,8 +10,8 @@ const VOLUME_LIMITS: (u64, u64) = (3_000, 125 << 20);
 struct Server {
     sim: Rc<Sim>,
     shards: Vec<TestShard>,
-    /// The number of partitions per shard that receive load. Each shard has one more, for the
-    /// durable producer.
+    /// The number of partitions per shard that receive load. Each shard has one extra partition,
+    /// which is reserved for measuring the latency of durable appends.
     partitions_per_shard: usize,
 }
 
@@ -143,7 +143,7 @@ fn latency_settles_after_the_device_gets_ten_times_slower() {
         server.sim.disk().set_throughput(VOLUME_LIMITS.0 / 10, VOLUME_LIMITS.1 / 10);
         server.shards[0].run_for_ms(2_000);
         let (median, _) = server.measure_latency_and_bytes_written(1_000);
-        // One bulk write takes 40 ms now.
+        // At the reduced bandwidth, a single 500 KB write takes 40 ms.
         assert!(median <= 130, "{shards} shards: {median} ms");
         assert!(
             server.bytes_in_flight() <= 1 << 20,

@@ -142,7 +142,8 @@ fn on_a_saturated_disk_the_unsynced_age_grows_and_appends_keep_their_rate() {
 #[test]
 fn pacing_delays_a_write_by_at_most_300_ms() {
     let mut shard = TestShard::new(200, IOPS);
-    // Pacing may stretch this delay up to sixty times, which would exceed the 300 ms limit.
+    // When IOPS are scarce, the shard multiplies `flush_after` by up to 60 in order to merge
+    // writes. For 20 ms that would be 1.2 s, so the 300 ms limit has to take effect.
     let config = LogConfig { flush_after: Duration::from_millis(20), ..LogConfig::default() };
     let opening = Log::open(shard.shared.clone(), default_place(), config);
     let probe = shard.sim.run(opening).unwrap().0;

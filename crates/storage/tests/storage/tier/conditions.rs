@@ -1,6 +1,6 @@
 //! Checks that each operation proceeds, waits or fails as `Condition::verdict` specifies for each
-//! partition condition, and succeeds after the remedy. The broker's `tier/conditions.rs` does the
-//! same for its commands.
+//! state of a partition. A failed operation must succeed after the action that `Condition::remedy`
+//! recommends. The broker's `tier/conditions.rs` checks the same for the broker's commands.
 
 use std::path::PathBuf;
 use std::pin::{Pin, pin};
@@ -67,7 +67,8 @@ impl TestWorld {
         bytes
     }
 
-    /// Returns a node in `condition`, and the files that an operator would restore.
+    /// Returns a node whose partition is in `condition`, and a snapshot of the files that an
+    /// operator would restore to bring the partition back into service.
     async fn enter_condition(&self, condition: Condition) -> (Node, DiskSnapshot) {
         let (older, config) = (self.snapshot_disk(), LogConfig::default());
         if let Condition::Reconciling | Condition::Starting = condition {
@@ -202,8 +203,9 @@ impl TestWorld {
     }
 }
 
-/// Runs `operation` in `condition`. Returns an error if the outcome differs from the specified
-/// verdict, or if the remedy does not work.
+/// Runs `operation` in `condition`. Returns an error if the outcome differs from
+/// `Condition::verdict`, or if the operation still fails after the action that `Condition::remedy`
+/// recommends.
 async fn check_verdict(
     world: &TestWorld,
     condition: Condition,
@@ -216,8 +218,8 @@ async fn check_verdict(
     world.clear_store_faults();
     world.sim.disk().lift_all();
     let verdict = match (operation, condition.verdict(Operation::ConfirmLoss)) {
-        // A repair may start, but it tries the bucket before the repair source, so it has to wait
-        // whenever `ConfirmLoss` does.
+        // `Maintain` is tested with a repair, which looks for an intact copy in the bucket before
+        // it uses the repair source. It therefore waits for the bucket whenever `ConfirmLoss` does.
         (Operation::Maintain, wait @ Verdict::Wait(_)) => wait.max(condition.verdict(operation)),
         _ => condition.verdict(operation),
     };
@@ -347,8 +349,8 @@ fn a_timestamp_lookup_in_a_damaged_segment_waits_for_the_bucket_comparison() {
         let before = poll(&node.log, From::Offset(20), 1, 1).await.unwrap();
         let time = From::Timestamp(before.batches()[0].header().base_timestamp + 1);
         world.run_operation(&node.log, Operation::ConfirmLoss).await.unwrap();
-        // Polls already have the file open, but the first upload round cannot open it to get its
-        // size.
+        // Keep reconciliation from finishing: it has to open this segment to get its size. Polls
+        // are not affected, because they have the file open already.
         world.sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Open).on("20.log").for_ever());
         world.claim_bucket(&node).await.unwrap();
         world.sleep_secs(2).await;
@@ -504,7 +506,8 @@ fn retention_during_an_outage_waits_only_if_consumer_offsets_must_be_restored() 
                 };
                 assert_eq!(node.log.watermarks().start(), expected, "damaged: {is_damaged}");
                 if has_consumer && run == 1 {
-                    // This writes a valid offsets file that lacks the lost consumer.
+                    // Storing another consumer's offset writes a valid offsets file, from which the
+                    // lost offset of consumer 1 is still missing.
                     node.log.store_offset(consumer(2), 29, Ack::Durable).await.unwrap();
                 }
                 node.log.close().await.unwrap();

@@ -49,8 +49,8 @@ fn a_corrupted_download_is_retried_once() {
 
 #[test]
 fn object_damage_is_reported_with_a_resume_offset_even_without_verify_reads() {
-    // A batch has 80,352 bytes, which is more than the index step, so each batch has an index
-    // entry.
+    // A batch has 80,352 bytes, which is more than the interval between index entries, so each
+    // batch has its own entry.
     type Damage = fn(&mut Vec<u8>);
     let rows: [(Damage, (u64, u64)); 4] = [
         (|log| log[100_000] ^= 1, (12, 14)),

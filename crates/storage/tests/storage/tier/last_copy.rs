@@ -200,8 +200,8 @@ fn damage_is_recorded_before_a_poll_reports_it() {
     }
 }
 
-/// Reduced from a failing simulator seed. Fetching the object after the damaged file would fail
-/// with a conflict, because that object is missing and the bucket manifest is damaged.
+/// The lookup must read the segment after the damaged one from its local file. Fetching that
+/// segment would fail, because its object is missing and the bucket manifest is damaged.
 #[test]
 fn a_lookup_by_time_after_a_damaged_file_needs_no_later_object() {
     let world = TestWorld::without_eviction();

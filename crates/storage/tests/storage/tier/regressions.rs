@@ -20,7 +20,7 @@ fn overwrite_bucket_manifest(world: &TestWorld, manifest: &RemoteManifest) {
     modify_object(world, &manifest_key(3), |bytes| *bytes = manifest.encode());
 }
 
-/// Keeps the next repair from finishing before a poll needs it.
+/// Delays the next repair by two seconds, so that a poll still finds the segment damaged.
 fn delay_repair(world: &TestWorld) {
     world.sim.disk().inject(Fault::delay(Duration::from_secs(2)).of(IoOp::Write).on("repair.tmp"));
 }
@@ -55,7 +55,8 @@ fn world_with_replaced_object() -> (TestWorld, Model, RemoteManifest) {
 fn a_poll_of_a_replaced_object_waits_until_a_lost_manifest_is_rebuilt() {
     let (world, model, _) = world_with_replaced_object();
     world.remove_object(&manifest_key(3));
-    // The bucket is not claimed, so the poll is the first operation to read it.
+    // `open_node_without_claim` does not register the node as the bucket's owner, so a poll is the
+    // first operation that reads the bucket.
     world.sim.run(async { world.open().await.assert_serves(&model).await });
 }
 
@@ -70,8 +71,8 @@ fn a_replaced_object_that_two_outdated_manifests_list_is_not_reported_as_lost() 
     });
 }
 
-/// The outdated bucket manifest predates the manifest rebuild that added the objects of the earlier
-/// generation.
+/// Simulates this sequence: a rebuild of the bucket manifest adds objects that were uploaded in an
+/// earlier generation, and then the manifest is rolled back to a version that does not list them.
 #[test]
 fn an_outdated_manifest_does_not_lose_evicted_objects_of_an_earlier_generation() {
     let (world, model) = world_with_evicted_segments();
@@ -88,8 +89,9 @@ fn an_outdated_manifest_does_not_lose_evicted_objects_of_an_earlier_generation()
     assert_eq!(world.bucket_manifest().segments[1..], unlisted);
 }
 
-/// The outdated bucket manifest predates a manifest rebuild that kept the earlier upload of a
-/// segment and deleted the later one.
+/// Simulates this sequence: a segment is uploaded twice, a rebuild of the bucket manifest keeps the
+/// first upload and deletes the second, and then the manifest is rolled back to a version that
+/// lists the second.
 #[test]
 fn an_earlier_upload_replaces_a_missing_one_that_an_outdated_manifest_lists() {
     for (is_copy_outdated, mut write_fails) in [(false, false), (true, false), (false, true)] {
@@ -182,9 +184,10 @@ fn a_repair_succeeds_despite_store_errors_before_the_manifest_is_read() {
     });
 }
 
-/// The lost segment is the last one adopted without a manifest, so it may hold any timestamp. It is
-/// also the last segment in the bucket. The local batch after it is older than the requested
-/// timestamp, and must not be served.
+/// Opening the log without its manifest leaves the last sealed segment without an upper bound for
+/// its timestamps. The test deletes that segment's file, so a timestamp lookup has to search its
+/// copy, which is the last segment in the bucket. When that finds no match, the lookup must not
+/// simply return the next local batch, because it is older than the requested timestamp.
 #[test]
 fn a_lookup_by_time_past_a_lost_segment_serves_nothing_older() {
     let mut world = TestWorld::without_eviction();

@@ -196,8 +196,8 @@ fn an_accepted_gap_is_filled_if_the_bucket_has_it() {
         let node = world.start_node().await;
         world.sleep_secs(5).await;
         assert!(!world.sim.disk().exists(&gap));
-        // Empty the object. The scrub replaces it by uploading the two local files that now cover
-        // its offsets.
+        // Damage the second segment's object by emptying it. The lossy repair above split that
+        // segment into two local files, so the scrub replaces the object with two uploads.
         modify_object(&world, &world.object_key(1, FileKind::Log), Vec::clear);
         assert_eq!(scrub(&node.log, u64::MAX).await, (1, 1));
         assert_eq!(world.bucket_manifest().segments.len(), 4);

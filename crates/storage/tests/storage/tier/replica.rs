@@ -199,8 +199,9 @@ fn a_replica_reads_beyond_its_visible_end_when_a_published_batch_has_no_local_fi
         assert!(world.bucket_manifest().segments[0].is_damaged);
         (first, world.store.with(|objects| objects.clone()))
     });
-    // The same log after a repair, a trim and a lowered start offset, none of which has been
-    // published to the bucket.
+    // Build the same log in a second fixture, as if its gap had been repaired. Trim it and move its
+    // start offset back to 0. Then swap in the first fixture's bucket, which reflects none of these
+    // changes.
     let world = TestWorld::without_eviction();
     world.sim.run(async {
         let node = start_replica(&world).await;
@@ -215,8 +216,8 @@ fn a_replica_reads_beyond_its_visible_end_when_a_published_batch_has_no_local_fi
     });
 }
 
-/// The replica's files differ from the published segments, so it must compare a batch beyond its
-/// visible end.
+/// The replica's segments have different boundaries than those in the bucket. To confirm that both
+/// hold the same log, the replica must compare a batch that is not yet visible to consumers.
 #[test]
 fn a_restarted_replica_reads_the_bucket_before_its_batches_become_visible() {
     let world = TestWorld::without_eviction();
