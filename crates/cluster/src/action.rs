@@ -26,8 +26,9 @@ pub enum Action {
     /// Raises the cluster's level (its feature and format version) to the highest one, if every
     /// member supports it. Older releases then refuse to open the members' directories.
     Upgrade,
-    /// Passes these bytes to [`Record::amend`](crate::Record::amend), and replaces the embedder's
-    /// record with the result.
+    /// Changes the [`Record`](crate::Record), the replicated state of the embedding application.
+    /// These bytes are passed to [`Record::amend`](crate::Record::amend), whose result becomes the
+    /// new state.
     Amend(Vec<u8>),
 }
 

@@ -32,10 +32,12 @@ pub(crate) async fn search(node: &RunningNode) {
     }
 }
 
-/// Probes for unreachable members at the `address` that the operator gave. If a member is found
-/// there, or no leader is reachable (this node may have moved), sends all working addresses to the
-/// peers. They need them because one of them may be the leader, or the only node whose log is
-/// recent enough to win an election.
+/// Checks whether an unreachable member has moved to `address`, which the operator gave.
+///
+/// If a member is found there, or no leader is reachable (this node itself may have moved), this
+/// also sends every working address to the peers. The peers must find the moved members too,
+/// because one of the peers may be the leader, or the only node whose log is recent enough to win
+/// an election.
 pub(crate) async fn search_at(node: &RunningNode, address: &String) {
     let is_found = node.store.peers.locate(std::slice::from_ref(address)).await;
     if is_found || node.shared.status().leader().is_none() {
@@ -103,8 +105,9 @@ fn current_addresses(node: &RunningNode, recorded: &Members) -> Members {
     members
 }
 
-/// Sets the addresses of the member `id`. Another member that was recorded at the new peer address
-/// gets the old one, so that the old address is still searched.
+/// Sets the addresses of the member `id`. If another member was recorded at the new peer address,
+/// the two swap peer addresses. The former address of `id` thus stays among the recorded addresses,
+/// which are the ones probed for unreachable members.
 pub(crate) fn set_addresses(members: &mut Members, id: u64, addresses: Addresses) {
     if let Some(former) = members.remove(&id) {
         let displaced = members.values_mut().filter(|it| it.peer == addresses.peer);

@@ -19,7 +19,8 @@ use crate::{Addresses, Member, Role, Status, address_changes, monitor};
 const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 /// A learner becomes a voter when it lacks no more entries than this.
 const CAUGHT_UP_LAG_MAX: u64 = 1000;
-/// A learner that receives nothing for this long is stuck. Creating its partitions can take minutes.
+/// A learner that receives nothing for this long is considered stuck. The timeout is long because a
+/// learner can need minutes to create its partitions.
 const LEARNER_STALL_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// The result of one attempt at a command. The error is the reason for refusing the command.
@@ -319,8 +320,8 @@ async fn change_voters(
     {
         return Ok(AttemptOutcome::Blocked("the leader is handing over".to_owned()));
     }
-    // The leader has no follower to hand over to, so it stays a voter until the new node has become
-    // one.
+    // If the leader is being removed but found no follower to hand over to, it stays a voter in
+    // this step. A later attempt removes it, once the new node is a voter.
     voters.insert(status.id);
     Ok(commit_membership(node, ChangeMembers::ReplaceAllVoters(voters)).await)
 }

@@ -23,8 +23,8 @@ impl AppendBudget {
         AppendBudget { bytes: Arc::new(Semaphore::new(BYTES_MAX)), watchdog }
     }
 
-    /// Waits, in order of arrival, until `len` bytes fit, and charges them while `append` runs. Returns
-    /// `None` if the budget closes before `append` has started.
+    /// Waits, in order of arrival, until `len` bytes of the budget are free, and reserves them
+    /// while `append` runs. Returns `None` if the budget closes before `append` has started.
     pub(crate) async fn run<T>(&self, len: usize, append: impl Future<Output = T>) -> Option<T> {
         let (len, bytes) = (len.min(BYTES_MAX) as u32, || Arc::clone(&self.bytes));
         let permit = match bytes().try_acquire_many_owned(len) {

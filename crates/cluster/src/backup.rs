@@ -17,9 +17,11 @@ use crate::{Cluster, Role};
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Returns the requirements that the cluster's state in `data` places on a backup that begins after
-/// this call. `client` belongs to the engine of `data`, and `cluster` to its node if that is
-/// running. Blocks.
+/// Returns what a backup that begins after this call must contain, according to the cluster state
+/// in the data directory `data`.
+///
+/// `client` is a client of the engine that has `data` open. `cluster` is the directory's cluster
+/// node, if one is running; this call then blocks for up to 10 s while the node catches up.
 pub fn expected_in_backup(data: &Path, client: &Client, cluster: Option<&Cluster>) -> Expected {
     let process = cluster.map(|cluster| ProcessState {
         is_lagging: !wait_for_catch_up(cluster),

@@ -4,7 +4,7 @@
 use std::ops::Range;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
-/// Clocks that differ by less than this agree.
+/// Two clocks are considered to agree if they differ by less than this.
 const TOLERANCE_US: u64 = 2_000_000;
 
 pub(crate) fn now_us() -> u64 {
@@ -18,8 +18,8 @@ pub(crate) fn reached_by_majority<T: Ord>(mut values: Vec<T>, voters: usize) -> 
     values.into_iter().nth_back(voters / 2)
 }
 
-/// The range of times that no majority of the voters' clocks contradicts. It advances with the
-/// monotonic clock.
+/// The plausible range of the current time. A time outside it is too early, or too late, according
+/// to a majority of the voters' clocks. Both bounds advance with the monotonic clock.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ClockBounds {
     computed_at: Instant,

@@ -25,7 +25,7 @@ pub(crate) type SnapshotMeta = alias::SnapshotMetaOf<Types>;
 pub struct Addresses {
     /// The address for other nodes and for administrative commands.
     pub peer: String,
-    /// The address for the embedder's clients.
+    /// The address at which the embedding application serves its clients.
     pub client: String,
 }
 
@@ -88,9 +88,10 @@ pub(crate) struct Batch {
     pub(crate) end: LogEnd,
     pub(crate) len: u32,
     pub(crate) checksum: u64,
-    /// Whether the entry comes without the batch's payload. At cluster level 1, this batch and all
-    /// earlier ones are committed and deleted. At level 2 the batch may also be damaged or missing
-    /// on every reachable node, so the receiver deletes nothing.
+    /// Whether the entry was sent without the batch's bytes. At `FeatureLevel::One`, this implies
+    /// that this batch and all earlier ones of the partition are committed and deleted. At
+    /// `FeatureLevel::Two` the batch may instead be damaged or missing on every reachable node, so
+    /// the receiver must not conclude that it can delete anything.
     pub(crate) lacks_payload: bool,
     #[serde(skip)]
     pub(crate) body: Option<Bytes>,
@@ -140,19 +141,21 @@ pub(crate) enum Command {
     Offsets(Vec<(PartitionIncarnation, Consumer, Option<u64>)>),
     /// Raises a partition's start offset.
     Trim(PartitionIncarnation, u64),
-    /// Replaces the embedder's record, if the record still has this version.
+    /// Replaces the embedding application's replicated state (see `Record`) with these bytes, if
+    /// that state still has this version.
     Record(u64, Bytes),
     /// Raises the cluster to level 2, with these initial start offsets.
     Upgrade(StartOffsets),
     /// Raises the start offsets of partitions.
     Starts(StartOffsets),
-    /// A proposed batch. It is never stored: the leader converts it when it appends the entry to
-    /// its log.
+    /// A proposed batch. This variant is never stored: the leader converts it to `Batch` or
+    /// `Dropped` when it appends the entry to its log.
     #[serde(skip)]
     Send(Box<UnstampedBatch>),
-    /// A proposed deletion of segments. Like `Send`, it is converted when the leader appends the
-    /// entry. The number is the index of the next entry to apply at the time when the start offsets
-    /// were planned.
+    /// A proposed deletion of segments. Like `Send`, this variant is never stored: the leader
+    /// converts it when it appends the entry. The `u64` identifies the state from which the new
+    /// start offsets were computed: it is the index of the first entry that had not been applied
+    /// then.
     #[serde(skip)]
     Delete(u64, Vec<(PartitionIncarnation, PlannedStart)>),
 }
@@ -190,7 +193,7 @@ pub(crate) enum ApplyOutcome {
     /// The command had no effect, because its partition was deleted or purged, or the leader
     /// dropped it.
     Discarded,
-    /// The command had no effect, because it was planned on an earlier state.
+    /// The command had no effect, because the state from which it was computed has changed since.
     Outdated,
 }
 

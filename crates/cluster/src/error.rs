@@ -2,7 +2,7 @@
 
 use corelog::error::FormatError;
 
-/// The maximum size of the embedder's record, and of one change of the catalog.
+/// The maximum size of the embedding application's `Record`, and of one change of the catalog.
 pub(crate) const COMMAND_BYTES_MAX: usize = 48 << 20;
 
 /// A change did not succeed.
@@ -10,7 +10,8 @@ pub(crate) const COMMAND_BYTES_MAX: usize = 48 << 20;
 #[non_exhaustive]
 pub enum WriteError {
     /// The change was not made and never will be: this node is not the serving leader, this node or
-    /// a majority lacks disk space, or the record has changed. Try again, here or on the leader.
+    /// a majority lacks disk space, or an update of the [`Record`](crate::Record) was based on an
+    /// outdated version. Try again, here or on the leader.
     #[error("the change was not accepted; retry on the leader")]
     NotAccepted,
     /// The node lost its majority or its leadership while the change was in flight. The change may
@@ -23,7 +24,7 @@ pub enum WriteError {
     /// The bytes are not exactly one valid batch.
     #[error("{0}")]
     Refused(#[from] FormatError),
-    /// The embedder's record is larger than 48 MiB.
+    /// The embedding application's [`Record`](crate::Record) is larger than 48 MiB.
     #[error("the record exceeds 48 MiB")]
     TooLarge,
 }

@@ -19,9 +19,10 @@ pub(crate) struct GroupCommit {
     /// The highest number of producers that had a request outstanding at the same time, since the
     /// last timeout.
     peak_producers: usize,
-    /// The number of upcoming rounds that do not wait.
+    /// The number of upcoming replication rounds that start without waiting for more producers.
     rounds_to_skip: u32,
-    /// The rounds to skip after a timeout. Timeouts double it, and successes shrink it.
+    /// For how many rounds waiting is suspended after a wait times out. Each timeout doubles this
+    /// number, and each successful wait shrinks it.
     backoff: u32,
 }
 

@@ -85,9 +85,10 @@ impl Cluster {
         node.append_budget.run(batch.len(), append).await.unwrap_or(Err(WriteError::NotAccepted))
     }
 
-    /// Returns the engine's catalog, set up to replicate its changes. A change fails with `Busy`
-    /// where other writes fail with [`WriteError`]'s `NotAccepted`, and with `Closed` where they
-    /// fail with `Unknown`.
+    /// Returns the engine's catalog, set up to replicate its changes. A catalog change that fails
+    /// with `Busy` was not made, like a write that fails with [`WriteError::NotAccepted`]. One that
+    /// fails with `Closed` may still take effect, like a write that fails with
+    /// [`WriteError::Unknown`].
     pub fn catalog(&self) -> Catalog {
         let shared = Arc::clone(&self.0);
         self.0.client.catalog().proposing(move |proposal| match shared.proposals.try_reserve() {
@@ -99,8 +100,8 @@ impl Cluster {
     /// Replicates the consumer offset that was just stored or deleted in this node's engine.
     ///
     /// # Errors
-    /// `Unknown`. If the change was not replicated, the engine's offset is then reset to the
-    /// replicated one.
+    /// [`WriteError::Unknown`] if replication could not be confirmed. If the change turns out not
+    /// to be replicated, the engine's offset is reset to the last replicated value.
     pub async fn offset_stored(
         &self,
         partition: PartitionId,
@@ -137,7 +138,8 @@ impl Cluster {
                 waiters.retain(|waiter| !waiter.is_closed());
                 waiters.extend(waiter);
             }
-            // The offset was deleted with its partition, on every node.
+            // The partition no longer exists. Its consumer offsets are deleted with it on every
+            // node, so there is nothing to replicate.
             None => drop(waiter.map(|waiter| waiter.send(()))),
         }
     }
@@ -200,7 +202,8 @@ impl Cluster {
         self.0.running().map_or(0, |node| node.store.state().record.0)
     }
 
-    /// Replaces the record on every node, if it still has `version`.
+    /// Replaces the state of the [`Record`](crate::Record) on every node, if it still has
+    /// `version`.
     ///
     /// # Errors
     /// See [`WriteError`].

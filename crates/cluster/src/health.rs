@@ -58,15 +58,15 @@ pub(crate) struct NodeView {
     /// is up to date.
     pub(crate) is_commit_known: bool,
     pub(crate) is_receiving_snapshot: bool,
-    /// Whether the node still has to check its partitions for missing messages after their start
-    /// offsets.
+    /// Whether the node still has to check each partition for missing messages between its
+    /// committed start offset and the first offset that is stored locally.
     pub(crate) are_start_offsets_unchecked: bool,
     pub(crate) missing_messages: u64,
     pub(crate) full_disk: Option<PathBuf>,
     pub(crate) is_majority_full: bool,
     pub(crate) has_uncommitted: bool,
-    /// Whether an uncommitted send is blocked because a majority lacks disk space, and the other
-    /// voters could elect a leader without this node.
+    /// Whether a producer's append cannot be committed because a majority lacks disk space, while
+    /// the other voters could elect a leader without this node.
     pub(crate) has_blocked_send: bool,
     pub(crate) is_clock_wrong: bool,
     pub(crate) awaits_backup: bool,
@@ -89,7 +89,8 @@ pub(crate) struct HealthDecision {
     pub(crate) should_step_down: bool,
 }
 
-/// Measures how long a position takes to reach a moving target.
+/// Measures how long a log index, such as the applied index, takes to reach a target. It holds the
+/// current target and the time when that target was set.
 #[derive(Default)]
 struct LagTimer(Option<(u64, Instant)>);
 
@@ -113,8 +114,8 @@ pub(crate) struct Health {
     /// Each voter's apply progress counter at the last decision.
     last_apply_steps: BTreeMap<u64, u64>,
     is_caught_up: bool,
-    /// The entry that a suspect node must apply before it votes again: the end of its leader's log,
-    /// as first reported during this run.
+    /// The entry that this node must apply before it votes again, if it may have lost entries. It
+    /// is the last entry of the leader's log according to that leader's first report.
     catch_up_target: Option<LogId>,
 }
 
@@ -123,9 +124,10 @@ impl Health {
         let Status { role, applied, lag, .. } = view.status;
         let (committed, leads) = (applied + lag, role == Role::Leader);
         let last = view.voted_for.and_then(|leader| view.reports.get(&leader.node_id)?.last);
-        // A suspect node (one that may have lost entries) has kept its vote, so earlier leaders can
-        // be ignored. Every entry that the node had acknowledged and that may be committed is
-        // therefore in the current leader's log, at or before the reported entry.
+        // Decide when a node that may have lost entries has all of them again. The node still has
+        // its vote, so it knows the latest leader from which it can have accepted entries. That
+        // leader's log contains every entry that the node had acknowledged and that may be
+        // committed. So it is enough to apply up to the last entry that this leader reports.
         let mut reported = self.catch_up_target.into_iter().chain(last);
         self.catch_up_target = reported.find(|it| Some(it.leader_id) == view.voted_for);
         let has_entries = self.catch_up_target.is_some() && view.applied >= self.catch_up_target;

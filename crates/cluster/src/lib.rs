@@ -75,7 +75,7 @@ pub use node::Node;
 pub use restore::{expect_empty_partition, restore};
 pub use status::{Member, Role, Status};
 
-/// The subdirectory of a data directory that holds the entry log (the Raft log) and the checkpoint.
+/// The subdirectory of a data directory that holds the Raft log and the checkpoint.
 pub const DIRECTORY: &str = "cluster";
 
 /// True if the data directory `data` holds a cluster's state. Its engine must then be opened as a state
@@ -126,9 +126,9 @@ pub struct Options {
     /// timeout. The heartbeat interval and the leader's lease are derived from it. It should cover
     /// 15 round trips, and be equal on all nodes. Default 1.5 s.
     pub election_timeout: Duration,
-    /// The I/O runtime of the entry log. See [`corelog::EngineBuilder::runtime`].
+    /// The I/O runtime of the Raft WAL. See [`corelog::EngineBuilder::runtime`].
     pub runtime: Runtime,
-    /// The direct I/O mode of the entry log. See [`corelog::EngineBuilder::direct_io`].
+    /// The direct I/O mode of the Raft WAL. See [`corelog::EngineBuilder::direct_io`].
     pub direct_io: DirectIo,
 }
 

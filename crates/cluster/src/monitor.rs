@@ -18,15 +18,15 @@ use crate::sync::lock;
 use crate::{Member, Role, Status, events, space};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
-/// A checkpoint is also due after this many entries, or bytes of the entry log.
+/// A checkpoint is also due after this many entries, or bytes of the Raft WAL.
 const CHECKPOINT_ENTRIES: u64 = 100_000;
 const CHECKPOINT_BYTES: usize = 128 << 20;
 /// The longest checkpoint interval while a follower is out of disk space. Deletions can reach such
 /// a follower only through a snapshot.
 const LOW_SPACE_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The error with which a leader steps down, so that a node whose log lacks the blocked sends can
-/// be elected.
+/// The error with which a leader steps down when no majority has disk space for its uncommitted
+/// appends. The other nodes can then elect a leader whose log lacks those appends.
 pub(crate) const BLOCKED_SEND_ERROR: &str = "no majority has disk space for its last sends";
 
 type Metrics = RaftMetrics<Types>;
@@ -111,8 +111,9 @@ impl CheckpointScheduler {
             self.purge(node, upto).await;
         }
         let entries = applied.saturating_sub(last.unwrap_or(0));
-        // Ordinary log entries have supplied the rest of an interrupted snapshot transfer. Only a
-        // checkpoint records that the transfer is complete.
+        // A snapshot transfer was interrupted, and normal log replication has since supplied the
+        // rest of its data. Take a checkpoint soon, because until then the files on disk still show
+        // an incomplete transfer.
         let ends_staging = node.store.has_staged_batches() && !node.store.is_receiving_snapshot();
         let is_urgent = {
             let state = node.store.state();
@@ -127,8 +128,9 @@ impl CheckpointScheduler {
         } else if node.shared.space.capacity().full_dir.is_none()
             && node.store.state().missing_messages > 0
         {
-            // Postpone the checkpoint. An offline node may hold the last copy of the missing
-            // messages, and needs the entries to prove that its copy is committed.
+            // This node lacks some messages, so postpone the checkpoint, which would purge Raft
+            // entries. An offline node may hold the last copy of those messages, and when it
+            // returns it needs the entries to prove that its copy is committed.
             interval = Duration::MAX;
         }
         let is_due =
@@ -237,8 +239,8 @@ fn lease_end(node: &RunningNode, metrics: &Metrics) -> Option<Instant> {
     end.filter(|_| is_ready && stays && metrics.vote.leader_id == leader)
 }
 
-/// Returns the limit on the cumulative bytes of sends for which a majority of the voters has disk
-/// space. Only voters that currently follow this leader count.
+/// Returns the highest cumulative total of appended bytes for which a majority of the voters has
+/// disk space. Only voters that currently follow this leader count.
 fn majority_space_limit(node: &RunningNode, metrics: &Metrics) -> u64 {
     let peers = &node.store.peers;
     let granted = |id| {

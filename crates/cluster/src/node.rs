@@ -66,7 +66,7 @@ impl Node {
     /// [reopens](Client::reopen_partition) failed partitions.
     ///
     /// # Errors
-    /// The entry log cannot be opened, a thread cannot be started, TLS lacks a certificate, or the
+    /// The Raft WAL cannot be opened, a thread cannot be started, TLS lacks a certificate, or the
     /// election timeout is too short.
     pub fn start(
         client: Client,
@@ -80,8 +80,8 @@ impl Node {
         crate::timing::Timing(options.election_timeout).raft_config()?;
         listener.set_nonblocking(true)?;
         let dir = options.data.join(DIRECTORY);
-        // The directory is private because the entry log holds the embedder's record, which may
-        // contain credentials.
+        // The directory is private because the Raft WAL holds the embedding application's `Record`,
+        // which may contain credentials.
         durable::create_dir(&dir, 0o700)?;
         let wal = open_wal(&dir, &options)?;
         let ((propose, proposals), (requested_state, state_receiver)) =
@@ -250,7 +250,7 @@ impl NodeThread {
         })
     }
 
-    /// Fails all requests that still wait for the run that has ended.
+    /// Fails all requests that were still pending when `recover_and_run` returned.
     fn end_run(&mut self) {
         self.shared.set_lease_end(None);
         let ended = lock(&self.shared.running).take();

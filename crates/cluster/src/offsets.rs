@@ -1,8 +1,9 @@
 //! Keeps the engine's consumer offsets and the replicated ones equal.
 //!
-//! The leader's engine changes first, because it validates each change and fences off outdated
-//! group members. Its changes are then proposed in groups. On any other node, and on a leader
-//! before it serves, the engine follows the replicated offsets.
+//! On the leader, an offset is changed in the engine first, because the engine validates the change
+//! and rejects outdated group members. The changes are then proposed to Raft, many per entry. On
+//! any other node, and on a leader before it serves, the replicated offsets are copied to the
+//! engine.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -90,8 +91,8 @@ async fn copy_replicated_to_engine(node: &RunningNode) -> io::Result<()> {
     let unreplicated = std::mem::take(&mut *lock(&node.shared.changed_offsets));
     let (mut stale, is_all_stale) = {
         let mut state = node.store.state();
-        // Until the entries below `until` are applied again, the engine is ahead of the replicated
-        // offsets.
+        // After a restart, the replicated offsets are rebuilt by reapplying the entries below
+        // `until`. The engine's offsets are newer until that is done, so do not overwrite them.
         if state.all_offsets_stale_until.is_some_and(|until| state.next_to_apply() < until) {
             return Ok(());
         }

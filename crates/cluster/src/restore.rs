@@ -1,8 +1,8 @@
 //! Restores the replicated files that the engine needs to open: the catalog and the partitions'
 //! directories.
 //!
-//! The leader's catalog may be ahead of this node's entries. The node is then marked as suspect,
-//! and does not vote until it has caught up.
+//! The leader's catalog may include changes that this node's Raft log lacks. The node then assumes
+//! that it has lost entries, and does not vote until it has caught up.
 
 use std::io;
 use std::path::Path;
@@ -50,8 +50,9 @@ pub fn restore(options: &Options) -> io::Result<()> {
     if needs_catalog {
         events::waiting_for_catalog();
         let export = match runtime.block_on(fetch_catalog(options, &history)) {
-            // Keep the local catalog: the unknown partition directory may be a stray one, and an
-            // election may need this node.
+            // No leader has responded, but the local catalog is usable. The only sign that it is
+            // outdated is a partition directory that it does not list, which may be a stray one.
+            // Start with the local catalog, because an election may need this node's vote.
             Err(_) if is_usable => return Ok(()),
             export => export?,
         };
@@ -77,8 +78,8 @@ pub fn expect_empty_partition(data: &Path, incarnation: u64) -> io::Result<()> {
     mark_lost(&data.join(DIRECTORY), incarnation)
 }
 
-/// Requests the leader's catalog at every member's address. That includes this node's own, since
-/// addresses may have been swapped.
+/// Requests the leader's catalog at every member's recorded address. That includes the address
+/// recorded for this node, because the leader may have moved to it.
 async fn fetch_catalog(options: &Options, history: &StoredHistory) -> io::Result<Vec<u8>> {
     let (began, wanted) = (Instant::now(), Request::Catalog { cluster: history.cluster });
     let request_catalog = async |address| match request(

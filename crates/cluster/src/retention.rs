@@ -1,4 +1,5 @@
-//! Retention on the leader: turns the deletions that its engine plans into committed start offsets.
+//! Retention on the leader. The engine works out which segments to delete, and this module
+//! replicates each deletion as a new start offset of the partition.
 
 use std::time::Duration;
 
@@ -87,8 +88,8 @@ async fn plan_deletion(
     Ok(plan.map(|plan| (partition, plan)))
 }
 
-/// Returns the time that the clocks of a majority have reached. Nodes that support only level 1
-/// report no clock.
+/// Returns the time that the clocks of a majority have reached. Nodes that support only feature
+/// level 1 report no clock.
 fn agreed_time_us(node: &RunningNode) -> Option<u64> {
     let (status, peers) = (node.shared.status(), &node.store.peers);
     let clocks = status.voters().filter_map(|voter| match voter.id == status.id {

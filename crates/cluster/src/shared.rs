@@ -29,12 +29,12 @@ pub(crate) type Raft = openraft::Raft<Types, Store>;
 pub(crate) type ChangedOffsets =
     HashMap<(PartitionIncarnation, Consumer), Vec<oneshot::Sender<()>>>;
 
-/// A send of at most this many bytes may be delayed for group commit.
+/// An append of at most this many bytes may be delayed for group commit.
 const SMALL_SEND_BYTES: usize = 16 << 10;
 
 type QueuedWrite = (Command, LeaderId, ProgressResponder<Types, ClientWriteResult<Types>>);
 
-/// The state that lasts across all runs of the node.
+/// The state that outlives the node's internal restarts, such as after a storage error.
 pub(crate) struct Shared {
     pub(crate) options: Options,
     pub(crate) client: Client,
@@ -73,8 +73,8 @@ pub(crate) struct RunningNode {
     pub(crate) restart: Notify,
     /// Held while the node bootstraps or joins a cluster.
     pub(crate) join_lock: tokio::sync::Mutex<()>,
-    /// Held while a catalog change or a deletion is planned and proposed, because each invalidates
-    /// the other's plan.
+    /// Held from computing a catalog change or a segment deletion until its proposal has completed.
+    /// Both are computed from the current state, which a concurrent one would make outdated.
     pub(crate) planning_lock: tokio::sync::Mutex<()>,
     /// Whether this node is ready, and knows of no reason why another node should lead instead.
     pub(crate) is_fit_to_lead: AtomicBool,

@@ -2,16 +2,16 @@
 //!
 //! | free space | the node |
 //! | --- | --- |
-//! | below the reserve | is *full*: it does not count towards the majority that a send needs |
+//! | below the reserve | is *full*: it does not count towards the majority that an append needs |
 //! | below half of it | is *exhausted*: it repairs nothing, and stores new batches only if a commit needs it |
 //! | below a quarter | stores no batch, and frees its ballast |
 //!
-//! The ballast is a preallocated file that frees space when preallocation or another program has
-//! filled the disk.
+//! The reserve is the free space to keep on each disk. The ballast is a preallocated file that is
+//! deleted to regain space when the engine's preallocation or another program has filled the disk.
 //!
 //! A follower never acknowledges an entry without storing its batch, so it can happen that no
-//! majority has space for a send in flight. The leader then pauses after 10 s, and the other nodes
-//! elect a leader whose log lacks that send.
+//! majority has space for an append in flight. The leader then pauses after 10 s, and the other
+//! nodes elect a leader whose log lacks that append.
 
 use std::collections::HashMap;
 use std::io;
@@ -39,8 +39,9 @@ const MEASURE_INTERVAL: Duration = Duration::from_millis(100);
 pub(crate) struct Capacity {
     /// A directory on a file system that is full.
     pub(crate) full_dir: Option<PathBuf>,
-    /// The free bytes above half of the reserve; negative below it. `bytes_until_floor` is the same
-    /// for a quarter of the reserve, below which the node stores no more batches.
+    /// The free bytes minus half of the reserve (the space to keep free); it can be negative. The
+    /// next field is the same for a quarter of the reserve, below which the node stores no more
+    /// batches.
     bytes_until_exhausted: i64,
     bytes_until_floor: i64,
 }
@@ -68,13 +69,12 @@ impl Capacity {
         self.bytes_until_exhausted < 0
     }
 
-    /// Returns the disk space that this node offers for new sends.
     pub(crate) fn spare_bytes(&self) -> u64 {
         if self.full_dir.is_some() { 0 } else { self.bytes_until_exhausted.max(0) as u64 }
     }
 
-    /// Whether the node may store `bytes` from the leader. `is_needed` means that the other nodes
-    /// cannot commit without this one.
+    /// Whether the node may store `bytes` from the leader. `is_needed_for_commit` means that the
+    /// other nodes cannot commit without this one.
     fn accepts(&self, bytes: u64, is_needed: bool) -> bool {
         bytes == 0 || !self.is_exhausted() || (is_needed && bytes as i64 <= self.bytes_until_floor)
     }
@@ -85,24 +85,25 @@ impl Capacity {
     }
 }
 
-/// This node's free disk space and, on a leader, the space budget for sends (producers' appends).
+/// This node's free disk space and, on a leader, the space budget for producers' appends.
 ///
-/// Measurements are up to half a second old, so each is converted to a *limit* on the cumulative
-/// bytes of all sends: the bytes of the sends that were complete before the measurement, plus the
-/// spare bytes that it found.
+/// A measurement of free space can be half a second old, and does not reflect the appends since
+/// then. So it is converted to a *limit* on the running total of appended bytes: the total of the
+/// appends that had completed before the measurement, plus the available bytes that it found.
 #[derive(Default)]
 pub(crate) struct DiskSpace {
     capacity: Mutex<Capacity>,
     pub(crate) is_needed_for_commit: AtomicBool,
-    /// The cumulative disk bytes of the admitted sends. `completed_bytes` counts only the sends
-    /// that have completed.
+    /// The running total of the disk bytes of all admitted appends, including those in flight. The
+    /// next field counts only the appends that have completed.
     admitted_bytes: AtomicU64,
     completed_bytes: AtomicU64,
     own_limit: AtomicU64,
     majority_limit: AtomicU64,
 }
 
-/// The disk space that is reserved for a send in flight. Dropping it counts the send as completed.
+/// The disk space that is reserved for an append in flight. Dropping it counts the append as
+/// completed.
 pub(crate) struct SpaceReservation<'a>(&'a DiskSpace, u64);
 
 impl Drop for SpaceReservation<'_> {
@@ -111,14 +112,14 @@ impl Drop for SpaceReservation<'_> {
     }
 }
 
-/// Returns the disk space that a batch needs. A small batch is also stored in the entry log, so it
+/// Returns the disk space that a batch needs. A small batch is also stored in the Raft WAL, so it
 /// counts twice.
 fn disk_cost(len: usize) -> u64 {
     if len < BY_REFERENCE_BYTES_MIN as usize { 2 * len as u64 } else { len as u64 }
 }
 
-/// Returns the limit on the cumulative bytes of sends that a measurement allows, or 0 for a full
-/// node.
+/// Returns how high the running total of appended bytes may grow, given that `spare_bytes` of disk
+/// space were available when the total was `completed`. Returns 0 if no space was available.
 pub(crate) fn send_limit(completed: u64, spare_bytes: u64) -> u64 {
     if spare_bytes == 0 { 0 } else { completed.saturating_add(spare_bytes) }
 }
@@ -136,7 +137,7 @@ impl DiskSpace {
         self.completed_bytes.load(Relaxed)
     }
 
-    /// Admits a send of `len` bytes if this node and a majority have space for it.
+    /// Reserves disk space for an append of `len` bytes, if this node and a majority have enough.
     pub(crate) fn admit(&self, len: usize) -> Option<SpaceReservation<'_>> {
         let limit = self.own_limit.load(Relaxed).min(self.majority_limit.load(Relaxed));
         let add = |admitted| Some(admitted + disk_cost(len)).filter(|total| *total <= limit);

@@ -78,8 +78,8 @@ pub struct Status {
     /// is not serialised.
     #[serde(skip)]
     pub level: u32,
-    /// Bytes that the leader has applied and this node has not, as far as the leader's log reaches
-    /// back. It is not serialised.
+    /// The bytes of the entries that the leader has applied and this node has not. Entries that the
+    /// leader has purged from its log are not counted. It is not serialised.
     #[serde(skip)]
     pub lag_bytes: u64,
 }

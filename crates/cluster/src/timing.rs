@@ -48,11 +48,11 @@ impl Timing {
             heartbeat_interval: millis(self.heartbeat()),
             election_timeout_min: millis(self.0 * 2 / 5),
             election_timeout_max: millis(self.0),
-            // The monitor enables elections, unless the node is suspect.
+            // The `monitor` module enables elections later, unless the node may have lost entries.
             enable_elect: false,
             enable_pre_vote: Some(true),
-            // Otherwise a former leader would campaign immediately after a restart, even if it is
-            // suspect.
+            // If this were enabled, a former leader would campaign immediately after a restart,
+            // even if it may have lost entries.
             enable_leader_restore: Some(false),
             // A leader that has lost its majority must not keep the followers that it still reaches
             // from voting for another node.

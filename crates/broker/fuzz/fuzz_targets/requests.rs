@@ -77,7 +77,8 @@ impl FuzzClient {
         target
     }
 
-    /// Logs in again if an earlier input has ended the session, which a query detects.
+    /// Sends a request that needs a session, and logs in again if it fails. An earlier fuzz input
+    /// may have ended the session.
     fn ensure_logged_in(&mut self) {
         if self.exchange(&self.frame(2, 32, &[]))[216] != 0 {
             self.log_in_with(&self.token.clone());

@@ -139,7 +139,8 @@ impl Broker {
 
 impl Drop for Broker {
     fn drop(&mut self) {
-        // The load tools must show the broker's warnings. After a panic, `Process` prints the log.
+        // Print the broker's log, so that benchmarks and load tests show its warnings. During a
+        // panic, dropping `Process` prints the log instead.
         if !std::thread::panicking() {
             eprint!("{}", self.process.log());
         }

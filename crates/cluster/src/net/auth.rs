@@ -5,7 +5,7 @@
 //! | dialler | magic, its node id, a nonce |
 //! | acceptor | magic, a nonce |
 //! | dialler | HMAC-SHA256 of its role, both greetings and the TLS session's exporter value |
-//! | acceptor | 1 and the same for its role, or 0 |
+//! | acceptor | the byte 1 and the same HMAC for its own role, or the byte 0 to refuse |
 
 use std::fmt;
 use std::fs::File;
@@ -25,8 +25,8 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 use super::frame::{Connection, Duplex, with_timeout};
 use crate::sync::{lock, random};
 
-/// The magic is the same at every cluster level, because nodes that support only level 1 accept no
-/// other.
+/// The magic must not change with the cluster's feature level, because older releases reject any
+/// other value.
 const MAGIC: &[u8; 8] = b"CLGPEER1";
 /// The handshake takes up to four round trips.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);

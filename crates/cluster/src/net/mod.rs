@@ -4,11 +4,11 @@
 //! | --- | --- |
 //! | `auth` | TLS, and the proof that both sides have the secret |
 //! | `frame` | messages on a connection |
-//! | `lookup` | host names |
+//! | `dns_lookup` | resolves host names |
 //! | `peers` | the other nodes' reports, and reads of their batches |
 //!
 //! A connection carries one [`Request`] and its [`Reply`]. After `Appends`, `Queries` and a
-//! snapshot it continues with the messages of that exchange. A node that supports only cluster
+//! snapshot it continues with the messages of that exchange. A node that supports only feature
 //! level 1 closes the connection when it gets a variant that it does not know.
 
 pub(crate) mod auth;
@@ -121,7 +121,7 @@ pub(crate) async fn request(
     }
 }
 
-/// Queries the current and the highest supported cluster level of the node at `address`.
+/// Queries the current and the highest supported feature level of the node at `address`.
 pub(crate) async fn query_levels(
     credentials: &Credentials,
     address: &str,

@@ -34,11 +34,11 @@ pub(crate) enum Query {
     /// Requests the batch of the entry at this index, committed or not.
     Batch(u64, Batch),
     StoredRanges,
-    /// Requests the range of offsets that was accepted as lost and covers this offset. Older
-    /// releases close the connection.
+    /// Requests the range of offsets around this offset that an operator has accepted as
+    /// permanently lost. Older releases do not know this query, and close the connection.
     AcceptedLoss(PartitionIncarnation, u64),
-    /// Makes the node record these offsets as an accepted loss. Older releases close the
-    /// connection.
+    /// Makes the node record that an operator has accepted these offsets as permanently lost. Older
+    /// releases do not know this query, and close the connection.
     AdoptLoss(PartitionIncarnation, Range<u64>),
 }
 
@@ -66,7 +66,7 @@ pub(crate) struct StoredRange {
 /// The status that a node reports to its peers.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
 pub(crate) struct NodeReport {
-    /// The highest cluster level that the node's release supports.
+    /// The highest feature level that the node's release supports.
     pub(crate) supported_level: u32,
     pub(crate) clock_us: u64,
     pub(crate) election_timeout_ms: u64,
@@ -84,7 +84,7 @@ pub(crate) struct NodeReport {
 /// The fields of a report that were added after version 0.1.2.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct ReportDetails {
-    /// The disk space that the node offers for new sends.
+    /// The disk space that the node has available for new appends.
     pub(crate) spare_bytes: u64,
     /// Whether the node is so short of disk space that it stores a batch only if a commit depends
     /// on it.
@@ -135,8 +135,8 @@ struct PeerState {
     recorded_address: String,
     /// The address at which the peer was found after the recorded one stopped working.
     discovered_address: Option<String>,
-    /// The peer's last report details, with the cumulative bytes of sends that this node had
-    /// completed when it requested them.
+    /// The details of the peer's last report, and this node's running total of appended bytes when
+    /// it requested that report. The peer's reported free space may not reflect later appends.
     details: Option<(ReportDetails, u64)>,
     idle_connections: Vec<(Connection, Instant)>,
     report: Option<(NodeReport, Instant)>,
@@ -180,7 +180,7 @@ impl Peers {
         lock(&self.nodes).get_mut(&id).map(access)
     }
 
-    /// Returns the last report of a reachable node. Nodes that support only level 1 send no
+    /// Returns the last report of a reachable node. Nodes that support only feature level 1 send no
     /// reports.
     pub(crate) fn report(&self, id: u64) -> Option<NodeReport> {
         let (report, at) = self.with_peer(id, |peer_state| peer_state.report)??;
@@ -226,8 +226,8 @@ impl Peers {
         join_all(probes).await.contains(&Some(()))
     }
 
-    /// Returns a node's last details, with the `completed` argument of the
-    /// [refresh](Peers::refresh) that fetched them.
+    /// Returns the details of a peer's last report, and this node's running total of appended bytes
+    /// when it [requested](Peers::refresh_report) that report.
     pub(crate) fn details(&self, id: u64) -> Option<(ReportDetails, u64)> {
         self.with_peer(id, |peer_state| peer_state.details.clone())?
     }
@@ -271,8 +271,8 @@ impl Peers {
         theirs.unwrap_or(Timing::DEFAULT).min(self.timing).lease()
     }
 
-    /// Requests a new report from a node. This node has applied the entries below `applied`, and
-    /// `completed` is the cumulative disk bytes of its completed sends.
+    /// Requests a new report from the peer `id`. This node has applied the entries below `applied`,
+    /// and `completed` is the running total of the disk bytes of its completed appends.
     pub(crate) async fn refresh(&self, id: u64, applied: u64, completed: u64) {
         if let Ok((Response::Report(report, details), time)) =
             self.query(id, &Query::Report(applied)).await
@@ -321,9 +321,11 @@ impl Peers {
                 },
             ));
         }
-        // Choose which error to return. A node that is down must not keep a repair from using the
-        // other nodes' copies. A read error on a reachable node must not be mistaken for the
-        // batches being lost.
+        // Every peer has failed, so return the error with the lowest rank. For committed batches, a
+        // read error or lag on a reachable peer ranks first: that peer may still supply them, so
+        // they must not be reported as lost. A peer that is down ranks after `Damaged` and
+        // `Deleted`, so that it does not keep a repair from continuing with the other peers'
+        // copies.
         let is_committed = matches!(query, Query::Committed(..));
         let rank = |(id, why): &(u64, SourceError)| match why {
             SourceError::Unavailable(_) if is_committed && self.report(*id).is_some() => 0,
@@ -355,7 +357,8 @@ impl Peers {
         result
     }
 
-    /// Sends a query about an accepted loss. An error message names the node and the remedy.
+    /// Sends a query about offsets that an operator has accepted as lost. An error message names
+    /// the node and the remedy.
     pub(crate) async fn query_loss(
         &self,
         id: u64,

@@ -113,8 +113,8 @@ pub(crate) async fn send(
     reader.receive(TRANSFER_TIMEOUT).await.map(|Coded(vote)| SnapshotResponse::new(vote))
 }
 
-/// Receives and installs a snapshot. At `level` 1 the sender transmits no start offsets, and any
-/// batch that it omits has been deleted.
+/// Receives and installs a snapshot. At feature level 1 the sender transmits no start offsets, and
+/// any batch that it omits has been deleted.
 pub(crate) async fn receive(
     Connection { mut reader, mut writer }: Connection,
     node: &RunningNode,
@@ -126,8 +126,9 @@ pub(crate) async fn receive(
     if level >= ClusterLevel::Two {
         snapshot.starts = reader.receive(TRANSFER_TIMEOUT).await?;
     }
-    // Send openraft an empty append with the sender's vote. After that, no earlier leader can
-    // append entries that contradict the staged batches.
+    // Pass an empty append with the sender's vote to the local openraft, so that it recognises the
+    // sender as leader. After that, no earlier leader can append entries that conflict with the
+    // snapshot's batches, which are written to the partitions as they arrive.
     let empty_append =
         AppendEntriesRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
     if let Err(AppendError::HigherVote(later)) =

@@ -14,11 +14,15 @@ use crate::DIRECTORY;
 #[derive(Default)]
 pub(crate) struct ProcessState {
     pub(crate) is_lagging: bool,
-    /// Whether the node is waiting for a peer to confirm its history.
+    /// Whether startup is waiting for a peer to confirm that the local partitions match the
+    /// cluster's.
     pub(crate) is_waiting_for_peer: bool,
-    /// Whether a snapshot is still incomplete. It is `None` unless the node is replicating, which
-    /// it does only after it has verified its history. Entries can complete an interrupted
-    /// snapshot, and the files show that only after the next checkpoint.
+    /// Whether a snapshot transfer is still incomplete. This is more accurate than the node's
+    /// files: normal replication can supply the rest of an interrupted snapshot, which the files
+    /// show only after the next checkpoint.
+    ///
+    /// It is `None` unless the node is replicating. `Some` therefore also implies that the
+    /// partitions have passed the startup check against the Raft log.
     pub(crate) is_receiving_snapshot: Option<bool>,
 }
 
@@ -34,7 +38,8 @@ pub(crate) fn backup_requirements(
     let checkpoint = copies.max_by_key(Checkpoint::index);
     let index = checkpoint.as_ref().and_then(Checkpoint::index);
     let problem = match identity {
-        // A standalone broker's data is complete while it waits for `init`.
+        // The node is in no cluster. If it has data, it is a standalone broker that waits for
+        // `cluster init`, and its data is complete.
         Some(it) if it.cluster.is_none() => {
             client.catalog().streams().is_empty().then_some("is empty and in no cluster")
         }

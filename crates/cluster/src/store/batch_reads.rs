@@ -67,7 +67,7 @@ impl Store {
         match result {
             _ if !self.is_current(partition) => Ok(ReadOutcome::Deleted(u64::MAX)),
             _ if offset < start => Ok(ReadOutcome::Deleted(start)),
-            // Cluster level 1 stores no committed start offsets, so everything below the first
+            // Feature level 1 stores no committed start offsets, so everything below the first
             // local offset counts as deleted.
             Ok(first) if first > offset && level == ClusterLevel::One => {
                 Ok(ReadOutcome::Deleted(first))

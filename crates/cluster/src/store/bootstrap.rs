@@ -17,9 +17,9 @@ use crate::entry::{Addresses, LeaderId, LogEnd, LogId, PartitionIncarnation, Sna
 use crate::sync::random;
 
 impl Store {
-    /// Bootstraps a single-node cluster from all data in this node's engine. That state becomes the
-    /// first checkpoint and has no entries, so every other node begins with a snapshot. It takes
-    /// effect in the node's next run.
+    /// Bootstraps a single-node cluster from all data in this node's engine. That data becomes the
+    /// first checkpoint. No Raft entries describe it, so every node that joins begins with a
+    /// snapshot. The change takes effect when the store is next opened.
     pub(crate) async fn bootstrap(&self, addresses: Addresses) -> io::Result<()> {
         let describe = async |&(id, incarnation): &(_, u64)| {
             let (partition, log) =

@@ -37,7 +37,7 @@ pub(crate) struct Checkpoint {
     pub(super) record: (u64, Bytes),
     /// Each partition that has ever had messages, with its end and its consumer offsets.
     pub(crate) partitions: Vec<(PartitionIncarnation, LogEnd, BTreeMap<Consumer, u64>)>,
-    /// The partitions' start offsets, from cluster level 2 on. They are stored and sent after the
+    /// The partitions' start offsets, from feature level 2 on. They are stored and sent after the
     /// other fields.
     #[serde(skip)]
     pub(crate) starts: Option<StartOffsets>,
@@ -96,7 +96,7 @@ impl Checkpoint {
     }
 
     /// Replaces both files, each atomically and durably. Only the owner can read them, because the
-    /// embedder's record may hold credentials.
+    /// embedding application's `Record` may hold credentials.
     fn store(&self, dir: &Path) -> io::Result<()> {
         let mut body = postcard::to_stdvec(self).map_err(io::Error::other)?;
         if let Some(starts) = &self.starts {

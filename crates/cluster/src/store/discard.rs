@@ -1,8 +1,8 @@
 //! The only module that removes batches from a partition. The caller holds `write_lock`.
 //!
-//! A batch that is not visible yet may be the last copy of an acknowledged send, so every
-//! truncation must give a reason. Unless the reason proves that the batches are uncommitted, they
-//! are copied to the partition's quarantine, where `salvage` finds them.
+//! A batch that is not visible to consumers yet may be the last copy of an acknowledged append, so
+//! every truncation must give a reason. Unless the reason proves that the batches are uncommitted,
+//! they are copied to the partition's quarantine, from which the `salvage` module can restore them.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -30,16 +30,17 @@ const TEMP_FILE_NAME: &str = "unproven.tmp";
 /// Why batches are truncated.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum DiscardReason {
-    /// The leader has a different batch at the offset of the first one, so none of them is
-    /// committed.
+    /// The leader has a different batch at the offset of the first truncated batch, so none of the
+    /// truncated batches is committed.
     Contradicted,
     /// The Raft log ends before these batches.
     BeyondLog,
-    /// A snapshot has no batches below this offset to compare the local batches with, so they may
-    /// be committed.
+    /// A snapshot being received has a gap that ends at this offset. The local batches in the gap
+    /// cannot be compared with the leader's, so they may or may not be committed.
     Unproven(u64),
-    /// The batches have failed the history check at startup, possibly at committed offsets. They
-    /// may mix two histories, so their quarantined copy gets a name that `salvage` ignores.
+    /// The startup check could not match the batches to the Raft log, possibly at committed
+    /// offsets. They may be a mix of committed and abandoned batches, so their quarantined copy
+    /// gets a name from which the `salvage` module never restores.
     Stale,
 }
 
@@ -65,7 +66,8 @@ impl Store {
     }
 
     /// Truncates every partition at the offset that `end` returns, but keeps committed batches. A
-    /// suspect node keeps the other batches too, and marks them as unconfirmed.
+    /// node that may have lost Raft entries cannot tell which batches are committed, so it
+    /// truncates nothing and records the excess batches as orphaned (without an entry).
     pub(super) async fn truncate_partitions(
         &self,
         end: impl Fn(&PartitionProgress) -> u64,
@@ -91,8 +93,8 @@ impl Store {
         Ok(())
     }
 
-    /// Truncates the partition at `end`. Only for stale batches may `end` be below the committed
-    /// offset.
+    /// Truncates the partition at `end`, which may be below the committed offset only if `why` is
+    /// `FromAbandonedHistory`.
     pub(super) async fn truncate_partition(
         &self,
         partition: PartitionIncarnation,
@@ -117,23 +119,25 @@ impl Store {
         }
         let log = self.client.log(partition.id());
         loop {
-            // Truncating stale batches needs no new fork record, because their fork is already
-            // recorded.
+            // Record that the partition's history diverges at `end`. For stale batches, that was
+            // recorded before this call.
             if !is_stale {
                 self.begin_fork(partition, end).await?;
             }
             match (retry(|| log.truncate_to(end)).await, why) {
                 (Ok(_), _) => break,
-                // `end` is inside a snapshot's batch, which has replaced the batches of entries
-                // that can no longer be committed.
+                // `end` is inside a batch that came with a snapshot. That batch has replaced local
+                // batches with other boundaries, which can no longer be committed. Retry at the
+                // start of the batch.
                 (Err(ControlError::Log(LogError::InsideBatch { start, .. })), _)
                     if self.has_staged_batches() =>
                 {
                     end = start
                 }
-                // The batches are already visible, so they are committed although the checkpoint
-                // does not show it. This also happens after a restart, because tiering evicts only
-                // batches that have been visible.
+                // The engine refuses to truncate batches that consumers can already see. Such
+                // batches are committed although the checkpoint does not show it, so keep them.
+                // This can happen even after a restart: evicted batches count as visible, because
+                // tiering evicts only visible batches.
                 (
                     Err(ControlError::Log(LogError::Visible { visible, .. })),
                     DiscardReason::Unproven(gap_end),
@@ -154,8 +158,8 @@ impl Store {
     }
 
     /// Durably copies the partition's batches from `gap.start` on to its quarantine. The batches in
-    /// `gap` that are only in the entry log are copied too, because a snapshot purges the entry
-    /// log. Deleted offsets are left out.
+    /// `gap` that are only in the Raft WAL are copied too, because a snapshot purges the Raft WAL.
+    /// Deleted offsets are left out.
     async fn copy_to_quarantine(
         &self,
         partition: PartitionIncarnation,

@@ -103,7 +103,7 @@ pub(super) fn partition_error<E: Display>(
 
 type CallFuture = BoxFuture<'static, Result<(), String>>;
 
-/// Engine calls in flight, each with its partition, or with `None` for a call to the entry log.
+/// Engine calls in flight, each with its partition, or with `None` for a call to the Raft WAL.
 #[derive(Default)]
 pub(super) struct PendingCalls {
     calls: Vec<(Option<PartitionIncarnation>, CallFuture)>,

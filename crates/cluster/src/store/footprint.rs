@@ -1,7 +1,7 @@
 //! Computes the disk space that a leader's batches would take on this node.
 //!
-//! A leader may repeat batches that the node has. Recognising them can take a read, so only a node
-//! that is short of space does this.
+//! A leader may resend batches that this node already stores, and those need no further space.
+//! Recognising them can cost a disk read, so only a node that is short of space uses this module.
 
 use std::io;
 

@@ -1,11 +1,15 @@
-//! Records where a partition's log has diverged from the history that an earlier copy of its
-//! directory may hold.
+//! Detects an outdated copy of a partition's directory, such as a remounted old volume, which may
+//! hold batches that the cluster has since abandoned.
 //!
-//! A log *forks* when it is truncated, and when it continues without batches that it once held.
-//! Each fork has a higher generation number. The fork is first recorded in the cluster's directory.
-//! The partition's directory gets the number once it holds nothing of the abandoned history. A
-//! directory with a lower number is stale from the fork's offset on. Both records are stored as the
-//! names of empty files.
+//! A partition's history *forks* when the partition is truncated, or continues without batches that
+//! it once held. Each fork gets a higher generation number, which is stored in two steps:
+//!
+//! 1. The generation and the fork's offset are recorded in the cluster's directory.
+//! 2. The generation is recorded in the partition's directory, once that holds no abandoned
+//!    batches.
+//!
+//! So a partition directory with a lower generation than a fork is stale from that fork's offset
+//! on. Both records are stored as the names of empty files.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -26,7 +30,9 @@ const FORKS_DIR: &str = "forks";
 /// If a partition has more forks than this, the oldest ones are merged.
 const FORKS_MAX: usize = 8;
 
-/// A directory of an earlier generation may hold abandoned batches from `offset` on.
+/// A point at which a partition's history has diverged, as after a truncation. A copy of the
+/// partition's directory with a lower `generation` may hold abandoned batches from
+/// `divergence_offset` on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Fork {
     generation: u64,
@@ -143,8 +149,9 @@ impl Store {
         offset: u64,
     ) -> io::Result<()> {
         let generation = self.generation(partition).await?.max(self.latest_generation(partition));
-        // Make the generation at least the current time, because an unmounted directory may have a
-        // generation whose record was lost with the cluster's directory.
+        // The new generation must exceed that of every copy of the partition's directory. A copy
+        // that is not mounted may have a generation unknown here, if the fork records were lost.
+        // Using at least the current time covers that case.
         let generation = generation.saturating_add(1).max(clock::now_us());
         self.record_fork(partition, Fork { generation, offset }).await
     }
@@ -162,9 +169,10 @@ impl Store {
         run_blocking(mark).await.map_err(partition_error(partition))
     }
 
-    /// Lowers each partition's latest fork to the offset that `end` returns, because the entries
-    /// above it may be abandoned. A stale directory can hold their batches even if the current
-    /// directory has nothing to truncate.
+    /// Lowers the divergence offset of each partition's latest fork to the offset that `end`
+    /// returns, because the batches above that offset may be abandoned. This is needed even if the
+    /// partition has nothing to truncate, because an outdated copy of its directory can still hold
+    /// those batches.
     pub(super) async fn lower_forks(
         &self,
         end: impl Fn(&PartitionProgress) -> u64,

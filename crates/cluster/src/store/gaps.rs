@@ -1,10 +1,16 @@
-//! Determines which of this node's batches are committed where a snapshot has a gap. These batches
-//! are kept, and the peers repair from them.
+//! Handles a *gap* in a received snapshot: offsets for which the sender has no intact batches. If
+//! this node has batches there and can prove that they are committed, it keeps them, and the peers
+//! can repair their partitions from them.
 //!
-//! Logs that agree on a batch agree on all earlier entries. A snapshot gives three kinds of
-//! evidence: its last term, the last batch of each partition, and the batch after each gap. A
-//! partition's last batch is identified without a checksum, so that evidence is used only within a
-//! gap.
+//! Two Raft logs that agree on an entry agree on all earlier entries. So a local batch is committed
+//! if its entry, or a later one, matches one of these:
+//!
+//! - the snapshot's last term, at an index that the snapshot covers;
+//! - the snapshot's last batch of a partition;
+//! - the batch that follows the gap.
+//!
+//! The snapshot identifies a partition's last batch only by its end offset and timestamp, without a
+//! checksum, so that weaker match is used only for batches within a gap.
 
 use std::collections::HashMap;
 use std::io;
@@ -55,8 +61,8 @@ impl StoreState {
 
 impl Store {
     /// Marks the batches below `gap_end` that are proven to be committed, and copies the small ones
-    /// from the entry log into the partition. `next` is the committed batch at `gap_end`. The
-    /// caller holds `write_lock`.
+    /// from the Raft WAL into the partition. `next` is the committed batch at `gap_end`. The caller
+    /// holds `write_lock`.
     pub(super) async fn keep_proven_batches(
         &self,
         partition: PartitionIncarnation,
@@ -65,8 +71,8 @@ impl Store {
     ) -> io::Result<()> {
         let (last, proven, physical_end) =
             self.with_progress(partition, |it| (it.snapshot_end, it.proven_end, it.physical_end()));
-        // Check the partition itself, because a suspect node may have lost the entries for its
-        // batches.
+        // Look for the snapshot's last batch in the partition's own data, because this node may
+        // have lost the Raft entry for it. If it is there, all earlier batches are committed too.
         if (gap_end..=physical_end).contains(&last.offset)
             && let ReadOutcome::Batches(found) =
                 self.read_local(partition, last.offset - 1, 1).await?

@@ -1,4 +1,4 @@
-//! Reads the members and the catalog's rows from the checkpoint and the entry log, without opening
+//! Reads the members and the catalog's rows from the checkpoint and the Raft WAL, without opening
 //! the main engine.
 
 use std::collections::BTreeMap;
@@ -20,15 +20,15 @@ pub(crate) struct StoredHistory {
     pub(crate) members: BTreeMap<u64, Addresses>,
     /// An intact catalog has applied at least this index.
     pub(crate) catalog_applied: Option<u64>,
-    /// The rows of the checkpoint's catalog and of the catalog changes in the entry log, committed
+    /// The rows of the checkpoint's catalog and of the catalog changes in the Raft WAL, committed
     /// or not.
     pub(crate) catalog_rows: Vec<Bytes>,
     checkpointed: Option<u64>,
 }
 
 impl StoredHistory {
-    /// Loads the history from the checkpoint. Returns `None` unless the cluster's directory `dir`
-    /// has a member's identity and a checkpoint. Blocks.
+    /// Loads the metadata as of the last checkpoint. Returns `None` unless the cluster's directory
+    /// `dir` has a member's identity and a checkpoint. Blocks.
     pub(crate) fn checkpointed(dir: &Path) -> Option<StoredHistory> {
         let (identity, checkpoint) = (Identity::load(dir)?, Checkpoint::load(dir).ok()??);
         let members = checkpoint.meta.last_membership.nodes();

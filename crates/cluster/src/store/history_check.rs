@@ -1,15 +1,16 @@
 //! Verifies at startup that a partition's batches belong to the Raft log, before any of them
 //! becomes visible.
 //!
-//! 1. If the directory predates a [fork](super::forks), each batch after the fork is verified
-//!    individually. A later matching batch proves nothing there, because a journal may have been
-//!    replayed onto the stale log.
-//! 2. The last remaining batch is compared with the entry log, the checkpoint or a peer. This finds
+//! 1. If the partition's directory is an outdated copy from before a recorded
+//!    [fork](super::history_forks) of its history, each batch after the fork is verified
+//!    individually. A matching batch does not vouch for the earlier ones there, because journal
+//!    replay may have appended current batches to the outdated copy.
+//! 2. The last remaining batch is compared with the Raft log, the checkpoint or a peer. This finds
 //!    forks that were never recorded, such as those of earlier releases.
 //!
-//! Batches that fail are quarantined, and recovery leaves a hole in their place. Until then no
-//! checkpoint is taken and the directory stays marked as stale, so an interrupted check is
-//! repeated.
+//! Batches that fail are quarantined, and recovery marks their offsets for repair from the peers.
+//! Until then no checkpoint is taken and the directory stays marked as stale, so an interrupted
+//! check is repeated.
 
 use std::collections::HashMap;
 use std::io;
@@ -33,9 +34,10 @@ const READ_BYTES: usize = 1 << 20;
 enum Verdict {
     Same,
     Different,
-    /// Only the checkpoint contradicts the batch. That is not conclusive: if a partition has had no
-    /// send since the cluster was initialised, its checkpointed timestamp may have been set by a
-    /// recovery.
+    /// The batch's timestamp differs from the one in the checkpoint, and no peer has supplied a
+    /// copy to compare with. That is not conclusive: if a partition has had no append since the
+    /// cluster was initialised, the checkpoint's timestamp may come from a recovery instead of from
+    /// the batch.
     Inconclusive(NoPeerCopy),
     Unknown(NoPeerCopy),
 }
@@ -88,8 +90,8 @@ impl<'s> HistoryCheck<'s> {
                 .await?;
         }
         if stale_from.is_some() || end < bounds.end {
-            // Record a loss, because the entries whose batches this directory lacks may have been
-            // acknowledged.
+            // Mark the partition as having lost data, so that recovery keeps the Raft entries whose
+            // batches this directory lacks. Those entries may have been acknowledged.
             mark_lost(&store.dir, partition.incarnation())?;
         }
         if end < bounds.end {
@@ -105,9 +107,13 @@ impl<'s> HistoryCheck<'s> {
     /// Returns the offset of the first batch in `offsets` that cannot be verified, or else
     /// `offsets.end`.
     ///
-    /// A cluster's only member has the only copy, so it keeps such batches unless a later one is
-    /// contradicted. No peer can confirm batches below the start offset, so they stay only if a
-    /// later batch is verified. They are never served, but repairs and uploads compare them.
+    /// There are two special cases:
+    ///
+    /// - In a single-node cluster no other copy exists, so unverifiable batches are accepted unless
+    ///   a later batch is known to differ from the Raft log.
+    /// - No peer can confirm batches below the partition's start offset, so they are accepted only
+    ///   if a later batch is verified. Consumers never see them, but they matter because repairs
+    ///   and uploads compare them with other copies.
     async fn first_unverified_offset(
         &self,
         partition: PartitionIncarnation,
@@ -149,8 +155,10 @@ impl<'s> HistoryCheck<'s> {
         offsets: Range<u64>,
     ) -> io::Result<u64> {
         let store = self.store;
-        // On a suspect node or during a snapshot, the entry may be wrong rather than the batch, and
-        // the leader's batches decide.
+        // If the node may have lost entries, or holds part of a snapshot, a mismatch may be the
+        // fault of the Raft entry rather than of the stored batch. In that case check only the
+        // committed batches here. The others are compared with the leader's batches when those
+        // arrive.
         let are_entries_sound = !store.is_suspect() && !store.has_staged_batches();
         let last =
             self.entries.get(&partition).and_then(|it| it.last()).filter(|_| are_entries_sound);
@@ -165,7 +173,8 @@ impl<'s> HistoryCheck<'s> {
             let header = &found[0].0;
             match self.classify_batch(partition, header).await {
                 Verdict::Different => end = header.base_offset,
-                // Keep the batch: no recorded fork makes it stale, and nothing contradicts it.
+                // There is nothing to compare the last batch with, and no other sign that it is
+                // stale, so keep it.
                 Verdict::Unknown(_) if end == offsets.end => break,
                 Verdict::Inconclusive(NoPeerCopy::Temporary)
                 | Verdict::Unknown(NoPeerCopy::Temporary)

@@ -1,5 +1,5 @@
-//! The state that a node must never lose, such as its id and vote, in two files outside the entry
-//! log. They are written after the entry log or the checkpoint, so identity files that are newer
+//! The state that a node must never lose, such as its id and vote, in two files outside the Raft
+//! WAL. They are written after the Raft WAL or the checkpoint, so identity files that are newer
 //! than either show that data was lost.
 
 use std::fs::File;

@@ -115,7 +115,7 @@ impl Store {
     }
 
     /// Applies `change` to the node's hard state and stores it durably. Returns the offset of its
-    /// record in the entry log.
+    /// record in the Raft WAL.
     pub(crate) async fn save_hard_state(
         &self,
         change: impl FnOnce(&mut HardState),
@@ -148,7 +148,7 @@ impl Store {
         self.truncate_partitions(|progress| progress.logged_end.offset).await
     }
 
-    /// Deletes the entry log's records of purged entries, if a checkpoint covers them.
+    /// Deletes the Raft WAL's records of purged entries, if a checkpoint covers them.
     pub(super) async fn trim_wal(&self) -> io::Result<()> {
         let hard_state_at = self.save_hard_state(|_| {}).await?;
         let first = {

@@ -1,7 +1,8 @@
 //! Raft's log and state machine, built on the engine.
 //!
-//! The *entry log* is the Raft log on disk. Its entries describe batches, whose bytes end up in the
-//! partitions.
+//! The *entry log*, or *Raft WAL*, is the Raft log on disk. Its entries describe batches, whose
+//! bytes end up in the partitions. A node is *suspect* if it may have lost entries that it had
+//! acknowledged.
 //!
 //! | file | job |
 //! | --- | --- |
@@ -116,8 +117,8 @@ pub(crate) struct Inner {
     pub(crate) peers: Peers,
     dir: PathBuf,
     state: Mutex<StoreState>,
-    /// Held while submitting calls that change the entry log, a partition or the catalog, to keep
-    /// them in order. It also owns the entry log's writer.
+    /// Held while submitting calls that change the Raft WAL, a partition or the catalog, to keep
+    /// them in order. It also owns the Raft WAL's writer.
     write_lock: tokio::sync::Mutex<Wal>,
     wal_client: Client,
     quarantine: Arc<tokio::sync::Mutex<corelog::Quarantine>>,

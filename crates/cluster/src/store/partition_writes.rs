@@ -17,8 +17,8 @@ use crate::entry::{Batch, ClusterLevel, PartitionIncarnation};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Comparison {
     Same,
-    /// The stored batch is damaged, missing or deleted. A repair fills a hole with the committed
-    /// batch.
+    /// The stored batch is damaged, missing or deleted, so it cannot be compared. A later repair
+    /// replaces a damaged or missing batch with the committed one.
     Unreadable,
     Different,
 }
@@ -116,8 +116,8 @@ impl Store {
         }
     }
 
-    /// If the partition ends below `end`, advances it to `end` and leaves a hole, which the engine
-    /// repairs from the peers.
+    /// If the partition ends below `end`, advances it to `end`. The skipped offsets are marked as
+    /// missing, and the engine fetches their batches from the peers.
     pub(super) async fn leave_hole(
         &self,
         partition: PartitionIncarnation,
@@ -131,8 +131,8 @@ impl Store {
         Ok(())
     }
 
-    /// Registers `offsets` with the engine as a hole to repair, and counts them as missing
-    /// messages.
+    /// Registers `offsets` with the engine as a gap to repair from the peers, and counts them as
+    /// missing messages.
     pub(super) async fn mark_missing(
         &self,
         partition: PartitionIncarnation,

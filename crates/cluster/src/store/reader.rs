@@ -97,9 +97,10 @@ impl Store {
                 _ => {}
             }
             let found = self.peers.read(&Query::Batch(id.index, batch.clone())).await;
-            // Whether a peer has this entry too, but not its batch. The entry is then treated like
-            // a committed one, because after a restart nothing is known to be committed, and even a
-            // probe of a follower's log may need this entry.
+            // These two errors mean that a peer has this entry too, but not its batch. The entry is
+            // then sent without payload, as a committed entry would be. Waiting for its commit
+            // might never end: after a restart no entry is known to be committed, and the leader
+            // may have to send this entry just to find out where a follower's log ends.
             let peer_has_entry = matches!(found, Err(SourceError::Damaged | SourceError::Deleted));
             if let Some((_, body)) = verified_batches(found.clone().unwrap_or_default())
                 .find(|(it, _)| batch.matches_header(it))

@@ -1,4 +1,4 @@
-//! Opens the store: reads the checkpoint and the entry log, and makes the partitions match them.
+//! Opens the store: reads the checkpoint and the Raft WAL, and makes the partitions match them.
 
 use std::collections::{HashMap, HashSet};
 use std::fmt::Display;
@@ -49,7 +49,7 @@ fn open_error(partition: PartitionIncarnation, error: ControlError) -> io::Error
 
 impl Store {
     /// Opens and recovers the store. `client` belongs to the main engine, and `wal_client` to the
-    /// engine of the entry log in `dir`. With `is_force_init`, recovery waits for no peer.
+    /// engine of the Raft WAL in `dir`. With `is_force_init`, recovery waits for no peer.
     pub(crate) async fn open(
         client: Client,
         wal_client: Client,
@@ -114,7 +114,7 @@ impl Store {
         if is_rewritten && !store.is_suspect() {
             wal_files::preserve_damaged_files(dir)?;
         }
-        // Make the suspect mark durable before anything is truncated.
+        // Durably record that entries may have been lost, before truncation removes the evidence.
         store
             .save_hard_state(|hard_state| {
                 hard_state.id = if hard_state.id == 0 { new_id } else { hard_state.id };
@@ -137,8 +137,8 @@ impl Store {
         Ok(store)
     }
 
-    /// Makes the partitions match the entry log. The entries below `flushed_below` are known to
-    /// have been durable, with their batches.
+    /// Makes the partitions match the Raft WAL. The entries below `flushed_below` are known to have
+    /// been durable, with their batches.
     async fn recover(&self, flushed_below: u64, is_force_init: bool) -> io::Result<()> {
         self.check_catalog().await?;
         self.check_record().await?;
@@ -187,8 +187,9 @@ impl Store {
         }
     }
 
-    /// Finds the entry from which the embedder's current record came. If there is none, the record
-    /// was lost or changed outside the cluster, and the replicated record is restored.
+    /// Finds the Raft entry from which the embedding application's current state (its `Record`)
+    /// came. If neither an entry nor the checkpoint matches, the state was lost or changed outside
+    /// the cluster, and the checkpoint's state is restored.
     async fn check_record(&self) -> io::Result<()> {
         let current = self.record.current();
         let is_source = |slot: &EntrySlot| match &slot.entry.payload {
@@ -297,9 +298,10 @@ impl Store {
                 if stored >= batch.end.offset {
                     continue;
                 }
-                // A snapshot removes only the batches of entries that it covers or contradicts, so
-                // such entries can be dropped. They are kept if a membership entry follows, because
-                // the node must not vote with an older membership.
+                // While a snapshot is being received, the batch may be missing because the transfer
+                // removed it. The snapshot then covers or conflicts with the batch's entry, so the
+                // log can be truncated at that entry. The exception is a later membership entry,
+                // which must stay so that the node does not vote with an older membership.
                 let is_membership =
                     |slot: &EntrySlot| matches!(slot.entry.payload, EntryPayload::Membership(_));
                 let is_needed =
@@ -322,8 +324,9 @@ impl Store {
         drop(quarantine);
         for (partition, end) in ends {
             self.salvage(partition, end).await?;
-            // Record a fork: the lost batches may reappear with their volume, followed by batches
-            // that no entry refers to.
+            // Mark older copies of the partition's directory as stale beyond the end of the Raft
+            // log. If the lost volume is mounted again, it may hold batches there that no entry
+            // refers to.
             let logged_end =
                 self.with_progress(partition, |it| it.logged_end.offset.max(it.committed_end));
             self.begin_fork(partition, logged_end).await?;

@@ -1,4 +1,4 @@
-//! Rebuilds the entries from the records of the entry log, and decides whether damage has lost any
+//! Rebuilds the entries from the records of the Raft WAL, and decides whether damage has lost any
 //! entries. It does no I/O.
 
 use super::identity::Identity;
@@ -25,7 +25,7 @@ pub(super) struct Replay {
     /// The index of the first entry after the checkpoint.
     first_index: u64,
     continuity: Continuity,
-    /// The offset in the entry log after the last damaged range.
+    /// The offset in the Raft WAL after the last damaged range.
     intact_from: u64,
     /// Whether damage follows the last `WalRecord::HardState`, so that a newer hard state may be
     /// lost.
@@ -61,7 +61,8 @@ impl Replay {
         self.state.slots.split_off(&from);
         self.flushed_below = from.min(self.flushed_below);
         if from <= self.first_index {
-            // The checkpoint covers every lost entry that this truncation does not discard.
+            // No lost entry matters any more: this truncation discards the entries from `from` on,
+            // and the checkpoint covers all earlier ones.
             self.continuity = Continuity::Contiguous;
         }
     }
@@ -75,7 +76,7 @@ impl Replay {
             return;
         }
         let follows = match self.continuity {
-            // The index may be lower than the previous one, because a rewrite of the entry log
+            // The index may be lower than the previous one, because a rewrite of the Raft WAL
             // repeats entries.
             Continuity::Contiguous => id.index <= self.next_index(),
             // An entry with the next index and the same leader shows that the damage hid no entry,

@@ -23,8 +23,8 @@ use crate::sync::run_blocking;
 type Batches = Vec<(BatchHeader, Bytes)>;
 
 impl Store {
-    /// Extends the partition to `end` with its quarantined batches, and leaves holes where it has
-    /// none.
+    /// Extends the partition to `end` with its quarantined batches. Offsets that the quarantine
+    /// lacks are marked as missing, for repair from the peers.
     pub(super) async fn salvage(
         &self,
         partition: PartitionIncarnation,
@@ -33,7 +33,8 @@ impl Store {
         let (stored, committed) =
             self.with_progress(partition, |it| (it.stored_end, it.committed_end));
         if stored < end && self.has_quarantine(partition).await {
-            // On a suspect node or during a snapshot, the entries may contradict the committed
+            // If the node may have lost entries, or holds part of a snapshot, its Raft entries may
+            // conflict with the committed batches, so they must not be used to identify quarantined
             // batches.
             let are_entries_unreliable =
                 (self.has_staged_batches() || self.is_suspect()) && stored < committed;
@@ -91,7 +92,8 @@ impl Store {
         self.has_quarantine(partition).await.then_some(())?;
         let (committed, applied) = {
             let state = self.state();
-            // After a snapshot, the entries that are not purged yet may belong to another history.
+            // After a snapshot is installed, the log may still hold uncommitted entries that
+            // conflict with it. So trust the entries only if the log contains the last applied one.
             let last = state.applied.last_log_id?;
             let has_last = state.slots.get(&last.index).is_some_and(|it| it.entry.log_id == last);
             (
@@ -136,7 +138,8 @@ impl Store {
         self.with_quarantine(move |it| !it.is_empty(partition.id())).await
     }
 
-    /// Returns the verified batches in quarantine that lead from `offset` up to `anchor`. See
+    /// Returns consecutive verified batches from the quarantine, starting at `offset`. They must
+    /// lead up to `anchor`, the end of a batch that is known to belong to the log. See
     /// [`Quarantine::read`].
     async fn read_quarantined(
         &self,

@@ -1,11 +1,13 @@
 //! Receives a snapshot. Its batches are *staged*: they go straight into the partitions, a few at a
 //! time, before openraft installs the snapshot.
 //!
-//! The node keeps its log and its vote meanwhile. Everything in a snapshot is committed, so a
-//! transfer that is never completed only leaves the catalog and some partitions ahead of the
-//! applied entries, as a restart does. The next transfer continues there. A local batch that is not
-//! visible yet is replaced only if it differs, and its entry can then never be committed. Where the
-//! snapshot has a gap, a local batch is kept or quarantined.
+//! The node keeps its Raft log and its vote meanwhile. An interrupted transfer is harmless, because
+//! everything in a snapshot is committed: it only leaves the catalog and some partitions ahead of
+//! the applied entries, as a restart does. The next transfer resumes after the staged batches.
+//!
+//! A local batch that is not visible yet is replaced only if it differs from the snapshot's batch,
+//! which proves that its entry can never be committed. Where the snapshot lacks batches, the local
+//! ones are kept or quarantined.
 
 use std::io;
 use std::sync::Arc;
@@ -27,7 +29,8 @@ impl Store {
         state.hard_state.staging_until > state.checkpoint.as_ref().and_then(|it| it.index())
     }
 
-    /// True until the entries of every snapshot that has begun to arrive are applied.
+    /// True from the start of a snapshot transfer until the applied index has reached the
+    /// snapshot's last index.
     pub(crate) fn is_receiving_snapshot(&self) -> bool {
         let state = self.state();
         state.hard_state.staging_until >= Some(state.next_to_apply())
@@ -95,8 +98,8 @@ impl Store {
         self.fail_on_error(delete.await)
     }
 
-    /// Stores consecutive committed batches. Missing offsets between the start offset and these
-    /// batches become a hole.
+    /// Stores consecutive committed batches. Any offsets that the partition lacks between its start
+    /// offset and these batches are marked for repair from the peers.
     pub(crate) async fn stage_batches(
         &self,
         partition: PartitionIncarnation,
@@ -146,8 +149,8 @@ impl Store {
     /// Advances the partition to `offset`, below which the sender has no more batches. `next` is
     /// the sender's batch at `offset`.
     ///
-    /// Offsets above the start offset become a hole, unless this node has batches for them that are
-    /// proven to be committed.
+    /// Skipped offsets above the partition's start offset are marked for repair from the peers,
+    /// unless this node has batches for them that are proven to be committed.
     async fn advance_over_gap(
         &self,
         partition: PartitionIncarnation,

@@ -1,7 +1,7 @@
 //! The partitions' start offsets, which are replicated state.
 //!
 //! Every node serves a partition from the same start offset, and deletes the segments that are
-//! wholly below it. Segment boundaries can differ between nodes. Cluster level 1 does not store the
+//! wholly below it. Segment boundaries can differ between nodes. Feature level 1 does not store the
 //! start offsets.
 
 use std::collections::HashMap;
@@ -18,9 +18,10 @@ use crate::entry::{ClusterLevel, Command, Consumer, PartitionIncarnation, StartO
 use crate::net::peers::StoredRange;
 
 impl Store {
-    /// Returns the command for `plans`, without the plans that an earlier entry has invalidated.
-    /// Every node applies the same entries before this one, so a single check on the leader holds
-    /// for all nodes.
+    /// Converts `plans`, the proposed new start offsets of partitions, into the command to append
+    /// to the Raft log. It omits plans that an earlier entry has invalidated, such as a change of
+    /// the catalog or of a consumer offset. Every node applies the same entries before this one, so
+    /// a single check on the leader holds for all nodes.
     pub(super) fn check_deletion(
         &self,
         state: &mut StoreState,
@@ -116,8 +117,9 @@ impl Store {
         Ok(ranges)
     }
 
-    /// Returns the start offsets with which level 2 begins. Messages that only this node or only
-    /// one of the `others` has deleted are kept, if another node still holds them.
+    /// Returns the start offsets to commit when the cluster enters feature level 2, the first level
+    /// that stores them. `others` are the ranges that the peers store. Messages that some nodes
+    /// have deleted locally stay in the partition if another node still holds them.
     pub(crate) async fn initial_start_offsets(
         &self,
         others: &[StoredRange],

@@ -22,10 +22,10 @@ use crate::entry::{
 const CACHE_BYTES: usize = 64 << 20;
 
 /// The node's own persistent state: its node and cluster ids, its vote and the progress of a
-/// snapshot transfer. It is stored in the entry log.
+/// snapshot transfer. It is stored in the Raft WAL.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct HardState {
-    /// The node's id. It is chosen when the entry log is created, so a node that has lost its vote
+    /// The node's id. It is chosen when the Raft WAL is created, so a node that has lost its vote
     /// becomes a different node.
     pub(crate) id: u64,
     pub(crate) cluster: Option<u128>,
@@ -46,10 +46,10 @@ pub(crate) struct HardState {
 /// cache.
 pub(crate) struct EntrySlot {
     pub(crate) entry: Entry,
-    /// The offset at which the entry's records begin in the entry log; `None` until they are
+    /// The offset at which the entry's records begin in the Raft WAL; `None` until they are
     /// written.
     pub(super) wal_offset: Option<u64>,
-    /// Whether the entry's batch is stored in the entry log too, at that offset.
+    /// Whether the entry's batch is stored in the Raft WAL too, at that offset.
     pub(super) is_inline: bool,
 }
 
@@ -63,9 +63,10 @@ pub(crate) struct PartitionProgress {
     pub(super) stored_end: u64,
     /// The partition's batches below this offset are committed, even if the log's entries disagree.
     pub(crate) committed_end: u64,
-    /// The committed start offset. At cluster level 1 it is not persisted.
+    /// The committed start offset. At feature level 1 it is not persisted.
     pub(crate) start_offset: u64,
-    /// On a suspect node, the batches from `stored_end` up to this offset have lost their entries.
+    /// The batches from `stored_end` up to this offset are in the partition, but their Raft entries
+    /// were lost. They are kept until they can be compared with the leader's.
     pub(super) unconfirmed_end: u64,
     /// The partition's end in the latest snapshot that has begun to arrive.
     pub(super) snapshot_end: LogEnd,
@@ -106,10 +107,12 @@ pub(crate) struct StoreState {
     /// The index of the last entry that this run has finished applying. It is set before the
     /// proposers are notified.
     pub(crate) last_finished_index: u64,
-    /// The embedder's record, and the index of the entry that set it.
+    /// The version and the bytes of the embedding application's replicated state (its `Record`).
+    /// The version is the index of the entry that set the state.
     pub(crate) record: (u64, Bytes),
-    /// The index of the entry whose record the embedder already had at startup. Reapplying earlier
-    /// entries must not overwrite that record.
+    /// The index of the entry that set the `Record` state which the embedding application already
+    /// had at startup. Reapplying earlier entries must not overwrite that state with older
+    /// versions.
     pub(super) startup_record_index: u64,
     pub(crate) checkpoint: Option<Arc<Checkpoint>>,
     /// The consumer offsets whose value in the engine may differ from the replicated one.
@@ -117,19 +120,19 @@ pub(crate) struct StoreState {
     /// If set, any of the engine's consumer offsets may differ from the replicated one. All offsets
     /// are compared once the entries below this index are applied.
     pub(crate) all_offsets_stale_until: Option<u64>,
-    /// Bytes written to the entry log since the last checkpoint began.
+    /// Bytes written to the Raft WAL since the last checkpoint began.
     pub(crate) logged_bytes: usize,
     /// Snapshots that this run has installed.
     pub(crate) snapshots_installed: u64,
     pub(crate) level: ClusterLevel,
-    /// The index of the entry that raised the cluster level, if it was applied in this run.
+    /// The index of the entry that raised the feature level, if it was applied in this run.
     pub(super) upgraded_at: u64,
     /// No entry from this index on changes the catalog.
     pub(super) catalog_changes_end: u64,
     /// Whether a partition's first stored offset may be above its committed start offset.
     pub(crate) are_start_offsets_unchecked: bool,
-    /// The engine's last count of the messages to verify or copy, plus the messages in holes that
-    /// were created since.
+    /// The engine's last count of the messages to verify or copy from the peers, plus the messages
+    /// that were marked as missing after that count.
     pub(crate) missing_messages: u64,
     /// Whether a change of the catalog is waiting for a backup to finish.
     pub(crate) awaits_backup: bool,
@@ -159,8 +162,8 @@ impl StoreState {
         batch_of(&self.slots.get(&index)?.entry)
     }
 
-    /// Returns the batches of `partition` that are stored in the entry log and overlap `offsets`,
-    /// each with its offset in the entry log.
+    /// Returns the batches of `partition` that are stored in the Raft WAL and overlap `offsets`,
+    /// each with its offset in the Raft WAL.
     pub(super) fn inline_batches(
         &self,
         partition: PartitionIncarnation,
@@ -190,7 +193,7 @@ impl StoreState {
         self.last_log_id().map_or(0, |last| last.index + 1)
     }
 
-    /// Bytes of the applied entries from `index` on, as far as the log has them.
+    /// Returns the bytes of the applied entries from `index` on. Purged entries are not counted.
     pub(crate) fn applied_bytes_from(&self, index: u64) -> u64 {
         let slots = self.slots.range(index..self.next_to_apply().max(index));
         slots.map(|(_, slot)| estimated_bytes(&slot.entry, true) as u64).sum()

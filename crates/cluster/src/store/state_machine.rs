@@ -218,7 +218,7 @@ impl Store {
     }
 
     /// Makes the applied batches of the `touched` partitions visible, and appends the batches that
-    /// are still only in the entry log.
+    /// are still only in the Raft WAL.
     async fn make_visible(
         &self,
         touched: &mut TouchedPartitions,

@@ -21,8 +21,8 @@ impl Store {
     }
 
     /// Finds the partitions whose stored batches differ from the log's entries, and returns the
-    /// lowest index of an entry for such a partition. The lost part of the entry log may have held
-    /// a truncation that removed this entry.
+    /// lowest index of an entry for such a partition. The lost part of the Raft WAL may have held a
+    /// truncation that removed this entry.
     pub(super) async fn first_contradicted_entry(&self) -> io::Result<Option<u64>> {
         let mut spans = std::collections::HashMap::new();
         {
@@ -47,8 +47,8 @@ impl Store {
         Ok(contradicted.into_iter().min())
     }
 
-    /// Clears the suspect mark. Call it once the node holds every entry that it may have
-    /// acknowledged.
+    /// Clears `HardState::is_suspect`, so that the node votes again. Call it once the node holds
+    /// every entry that it may have acknowledged.
     pub(crate) async fn clear_suspect(&self) -> io::Result<()> {
         let write_guard = self.write_lock.lock().await;
         for partition in self.partitions() {
@@ -58,21 +58,21 @@ impl Store {
                 self.truncate_partition(partition, stored, DiscardReason::BeyondLog).await?;
             }
         }
-        // Clear the mark under the lock, so that any later truncation of the log also removes the
-        // batches.
+        // Clear the flag before releasing the lock. While the flag is set, truncating the Raft log
+        // leaves the batches in the partitions, and nothing would remove them after the loop above.
         self.state().hard_state.is_suspect = false;
         drop(write_guard);
         self.save_hard_state(|hard_state| hard_state.is_suspect = false).await?;
         if self.state().level == ClusterLevel::One {
-            // Remove the suspect records from the entry log. They would prevent a rollback to an
-            // older release.
+            // Remove the `WalRecord::Suspect` records from the log. Older releases cannot read
+            // them, so they would prevent a downgrade.
             self.rewrite_wal().await?;
         }
         events::node_trusted();
         Ok(())
     }
 
-    /// Writes the current records to a new segment of the entry log, and deletes the earlier
+    /// Writes the current records to a new segment of the Raft WAL, and deletes the earlier
     /// segments. A crash during the rewrite leaves duplicate entries, which replay tolerates.
     pub(super) async fn rewrite_wal(&self) -> io::Result<()> {
         let (mut wal, mut pending) = (self.write_lock.lock().await, PendingCalls::default());

@@ -1,6 +1,6 @@
-//! The entry log (the Raft log on disk), stored as the only partition of a separate small engine.
-//! Records are only appended, and each is one message. An inline batch precedes its entry, in
-//! messages with the id [`CHUNK_ID`].
+//! The Raft WAL, also called the entry log: the Raft log on disk, stored as the only partition of a
+//! separate small engine. Records are only appended, and each is one message. A batch that is
+//! stored inline in the WAL precedes its entry, in messages with the id [`RAW_CHUNK_MESSAGE_ID`].
 
 use std::io;
 
@@ -27,19 +27,20 @@ pub(super) enum WalRecord {
     Entry {
         #[serde(with = "codec")]
         entry: Entry,
-        /// The offset of the entry's batch in the entry log, if the batch is stored inline.
+        /// The offset of the entry's batch in the Raft WAL, if the batch is stored inline.
         inline_at: Option<u64>,
         /// The entries below this index were flushed when this record was written.
         flushed: u64,
     },
     /// Discards the entries from this index on.
     Truncate(u64),
-    /// Marks the node as suspect. It follows each `WalRecord::HardState` of a suspect node.
+    /// Marks the node as one that may have lost acknowledged entries. This record is repeated after
+    /// each `WalRecord::HardState` until the node has caught up.
     Suspect,
 }
 
 impl WalRecord {
-    /// Returns the cluster level that the record requires, which is stored as its version. Releases
+    /// Returns the feature level that the record requires, which is stored as its version. Releases
     /// that support only a lower level refuse the log.
     fn level(&self) -> ClusterLevel {
         match self {
@@ -62,7 +63,7 @@ impl WalRecord {
     }
 }
 
-/// An item that is read while the entry log is replayed.
+/// An item that is read while the Raft WAL is replayed.
 pub(super) enum ReplayItem {
     /// The log's first offset.
     Start(u64),
@@ -71,7 +72,7 @@ pub(super) enum ReplayItem {
     Damage(u64),
 }
 
-/// The writer of the entry log.
+/// The writer of the Raft WAL.
 pub(super) struct Wal {
     client: Client,
     batch: BatchBuilder,
@@ -213,7 +214,7 @@ async fn read(client: &Client, offset: u64) -> io::Result<Result<Records, u64>> 
     }
 }
 
-/// Reads inline batches from the entry log, with read-ahead.
+/// Reads inline batches from the Raft WAL, with read-ahead.
 #[derive(Default)]
 pub(super) struct InlineBatchReader {
     first_offset: u64,

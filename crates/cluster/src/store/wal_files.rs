@@ -1,4 +1,4 @@
-//! The files of the entry log: opens their engine, and inspects the data that its recovery has
+//! The files of the Raft WAL: opens their engine, and inspects the data that its recovery has
 //! quarantined. All functions block.
 
 use std::fs;
@@ -15,7 +15,7 @@ use crate::{Options, events};
 
 pub(crate) const DIR_NAME: &str = "log";
 
-/// Opens the engine of the entry log in the cluster's directory `dir`.
+/// Opens the engine of the Raft WAL in the cluster's directory `dir`.
 pub(crate) fn open(dir: &Path, options: &Options) -> io::Result<Engine> {
     let root = dir.join(DIR_NAME);
     if list_files(&partition_dir(&root))?.is_empty() {
@@ -84,8 +84,10 @@ pub(super) fn has_lost_tail(dir: &Path, end: u64, next_index: u64) -> io::Result
     let quarantine = Quarantine::new(&dir.join(DIR_NAME));
     let mut is_lost = quarantine.altered(WAL_PARTITION)?.contains(&end);
     quarantine.for_each(WAL_PARTITION, |before, batch| {
-        // Skip producers' batches that are stored inline in a torn record. Such a batch follows a
-        // frame header with `CHUNK_ID`, unless that header was torn too.
+        // The scan of the quarantined bytes can also find a producer's batch that was embedded in a
+        // torn write. Skip it, because its messages are not log records. It is recognised by the
+        // preceding frame header, whose id is `RAW_CHUNK_MESSAGE_ID` (all bits set), unless that
+        // header was torn too.
         let is_inline = before.len() == FRAME_HEADER_LEN && before[8..24] == [0xff; 16];
         let is_later = !is_inline && batch.first_offset() > end;
         for frame in batch.frames().filter(|frame| is_later && frame.id() > 0) {
@@ -111,7 +113,7 @@ pub(super) fn preserve_damaged_files(dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Deletes the entry log's quarantine, so that a later startup does not take it as evidence of lost
+/// Deletes the Raft WAL's quarantine, so that a later startup does not take it as evidence of lost
 /// entries.
 pub(super) fn clear_quarantine(dir: &Path) -> io::Result<()> {
     Ok(durable::remove_matching(&partition_dir(&dir.join(DIR_NAME)), |name| {

@@ -14,7 +14,7 @@ use super::wal::{Wal, WalRecord};
 use crate::entry::{Batch, Types, batch_of, estimated_bytes};
 
 /// A batch of at least this many bytes is written only to its partition, and its entry refers to
-/// it. A smaller batch is also copied into the entry log, which costs less than a separate sync of
+/// it. A smaller batch is also copied into the Raft WAL, which costs less than a separate sync of
 /// the partition.
 pub(crate) const BY_REFERENCE_BYTES_MIN: u32 = 64 << 10;
 /// The maximum number of groups of appends whose writes are in flight. Appends that arrive
@@ -110,7 +110,7 @@ impl Store {
         Ok(())
     }
 
-    /// True if `batch` can go straight into its partition, without a copy in the entry log.
+    /// True if `batch` can go straight into its partition, without a copy in the Raft WAL.
     pub(super) fn can_write_by_reference(&self, batch: &Batch) -> bool {
         batch.len >= BY_REFERENCE_BYTES_MIN
             && self.is_current(batch.partition)

@@ -4,8 +4,9 @@
 //! Usage: `soak [MINUTES [BATCH]]`, with `CORELOG_BROKER` as `scripts/soak.sh` sets it. Producers send
 //! batches of 1 to 200 messages with pauses, or batches of BATCH messages without pauses.
 //!
-//! The broker's bounded caches fill whenever a consumer lags, which can first happen at any time. So the
-//! buffer pools are resident from the start, and each existing file may have one descriptor.
+//! The broker's bounded caches of buffers and open files fill whenever a consumer lags, which may
+//! first happen late in the run. That must not be mistaken for a leak. So the buffer pools are
+//! prefaulted at startup, and the first descriptor of each existing file is not counted.
 
 use std::collections::HashSet;
 use std::fs;
@@ -29,12 +30,13 @@ const WARM_UP: f64 = 0.2;
 const MEMORY_GROWTH_MAX: u64 = 16 << 20;
 const FILES_GROWTH_MAX: usize = 16;
 
-/// The broker's options. Each buffer pool is much larger than its cache, and a journal's backlog
-/// stays small.
+/// These options keep the broker's memory usage steady: the prefaulted buffer pool is much larger
+/// than the cache, and the small journal limits the backlog.
 const OPTIONS: &str = "--shards 2 --prefault --engine-registered-bytes 128MiB \
                        --engine-cache-bytes 32MiB --journal-bytes 2MiB";
 
-/// Bytes of buffers that an idle broker may use: both caches, and a write buffer per partition.
+/// Bytes of buffers that an idle broker may use: the 32 MiB cache of each of its two shards, and a
+/// write buffer per partition.
 const IDLE_BUFFERS_MAX: f64 = ((2 * 32 + PARTITIONS) << 20) as f64 + EMPTY_BUFFERS_MAX;
 /// Bytes of buffers that a broker without messages may use.
 const EMPTY_BUFFERS_MAX: f64 = 1e6;
@@ -55,7 +57,6 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 struct Progress {
     sent: AtomicU64,
     consumed: AtomicU64,
-    /// Whether the producer has finished.
     is_producer_done: AtomicBool,
 }
 

@@ -1,4 +1,4 @@
-//! Tests of power cuts between the writes of one operation. The entry log and the partitions each
+//! Tests of power cuts between the writes of one operation. The Raft WAL and the partitions each
 //! independently keep their state from before or after the operation.
 
 use openraft::RaftLogReader;
@@ -87,7 +87,7 @@ async fn force_init_applies_the_whole_log_and_forms_a_new_cluster() {
 async fn small_batches_and_the_vote_survive_a_checkpoint_and_log_purge() {
     let (mut node, vote) = (TestNode::bootstrapped().await, Vote::new(7, 1));
     node.store.save_vote(&vote).await.unwrap();
-    // Write more than one segment of the entry log.
+    // Write more than one segment of the Raft WAL.
     node.propose(1, (0..3).map(|_| crate::entry::Command::Record(9, vec![0; 12 << 20].into())))
         .await;
     node.send(1, &[(1, SMALL)]).await;

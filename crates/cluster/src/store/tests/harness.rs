@@ -241,7 +241,8 @@ impl TestNode {
         self.store.client.trim_to(PARTITION_ID, start).await.unwrap();
     }
 
-    /// Returns the tag at each visible offset, or 0 where the message is damaged or missing.
+    /// Returns the tag (the byte that fills the payload) of the message at each visible offset, or
+    /// 0 where the message is damaged or missing.
     pub(super) async fn tags_by_offset(&self) -> Vec<u8> {
         let mut tags = Vec::new();
         for offset in 0..self.store.client.log(PARTITION_ID).bounds().await.unwrap().visible {
@@ -350,7 +351,8 @@ impl TestNode {
         sent
     }
 
-    /// Returns the tags of the messages that are visible to consumers.
+    /// Returns the tag (the byte that fills the payload) of each message that is visible to
+    /// consumers.
     pub(super) async fn visible_tags(&self) -> Vec<u8> {
         let records = self
             .store

@@ -130,7 +130,8 @@ fn first_tag(response: Response) -> Option<u8> {
 async fn a_node_without_entries_serves_a_quarantined_batch_that_matches_a_peers_entry() {
     let mut leader = TestNode::bootstrapped().await;
     let before = leader.disk_image();
-    // The last payload is all zeros, so the quarantined copy omits it.
+    // The last payload is all zeros. This covers a batch whose end is not in the quarantined file,
+    // which omits trailing zeros.
     let same = image_with_old_durable_mark(&mut leader, [1, 2, 3, 4, 0], 0).await;
     let abandoned = image_with_old_durable_mark(&mut before.open().await, [1, 2, 3, 4, 0], 0).await;
     for (engine, is_same) in [(same, true), (abandoned, false)] {
@@ -151,8 +152,9 @@ async fn quarantined_batches_in_a_snapshot_gap_are_served_only_if_the_snapshot_c
     let mut other = before.open().await;
     image_with_old_durable_mark(&mut other, [1, 2, 4, 5, 6], 0).await;
     let sealed = leader.disk_image().open().await;
-    // A quarantined batch is confirmed by the next batch or by the checkpoint, unless there is
-    // damage between them or the batch belongs to another history.
+    // A quarantined batch is proven to be committed if intact batches lead from it to a batch of
+    // the snapshot, or to the end that the checkpoint records. The last two cases lack that proof:
+    // one has damage in between, and the other has different batches at the same offsets.
     for (history, also_damaged, (offset, lost), is_proven) in [
         (&leader, 6, (1, 2), true),
         (&leader, 5, (4, 6), true),

@@ -74,7 +74,8 @@ async fn entries_beyond_a_snapshot_from_the_same_leader_are_kept_and_applied() {
         let request = AppendEntriesRequest { vote, prev_log_id, entries, leader_commit };
         assert!(node.raft.append_entries(request).await.unwrap().is_ok());
     };
-    // The leader misses this acknowledgement, and the follower misses the commit.
+    // Give the follower all entries, but no commit index. The leader then sends a snapshot, as it
+    // would if the follower's acknowledgement had been lost.
     append(bootstrap_log_id, entries, None).await;
     let checkpoint = leader.store.state().checkpoint.clone().unwrap();
     let (ours, theirs) = tokio::io::duplex(1 << 16);

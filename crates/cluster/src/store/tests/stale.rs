@@ -16,7 +16,7 @@ use crate::store::peer_evidence::WAITING_FOR_PEER;
 const PARTITION_DIR: &str = "streams/0/topics/0/partitions/0";
 /// A batch of this length is written to its partition before it is committed.
 const BY_REFERENCE_LEN: usize = 70_000;
-/// The payload byte that identifies abandoned messages.
+/// The byte that fills the payloads of messages which are never committed.
 const ABANDONED_TAG: u8 = 99;
 
 /// Two nodes that agree on the batches tagged 1 and 2.
@@ -243,7 +243,8 @@ async fn a_single_member_discards_a_stale_tail_only_if_it_is_contradicted() {
         replace_partition_dir(node.disk_image(), &volume).open().await.tags_by_offset().await,
         [1, 0, 0]
     );
-    // A directory from a backup has no generation.
+    // Simulate a partition directory that was restored from a backup, which has no `.generation`
+    // file.
     let image = node.disk_image();
     let mut files = fs::read_dir(image.path(PARTITION_DIR)).unwrap().map(|it| it.unwrap().path());
     fs::remove_file(files.find(|it| it.extension() == Some("generation".as_ref())).unwrap())

@@ -15,7 +15,8 @@ use crate::support::{
 
 const PARTITION_DIR: &str = "data/streams/0/topics/0/partitions/0";
 
-/// Returns a fixture with a closed directory of 10 messages, of which 8 are evicted.
+/// Returns a fixture whose data directory has 10 messages, of which 8 are evicted. Its engine is
+/// closed.
 fn with_evicted_messages() -> Fixture {
     let fixture = Fixture::new();
     let (engine, client) = fixture.open("data");

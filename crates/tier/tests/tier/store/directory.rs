@@ -43,7 +43,8 @@ fn the_store_the_data_and_a_backup_can_each_be_at_the_root_of_a_file_system() {
             .for_each(|name| create_old_file(&top.join(name)));
     }
     private().for_each(|path| set_mode(&path, 0));
-    // Unlike permissions, these entries also cause errors for the root user.
+    // The root user ignores the permissions set above, so also add entries that cause errors for
+    // every user: symlink cycles and a name with a newline.
     symlink(".", root.join("cycle")).unwrap();
     symlink("loop", root.join("loop")).unwrap();
     create_old_file(&root.join("two\nlines"));
@@ -109,8 +110,8 @@ fn only_abandoned_temporary_files_of_corelog_are_removed() {
         "2/0-1-1.index#1",
     ];
     let recent = "1/9-1-1.index#1";
-    // These must stay: finished objects, an operator's files, and the uploads of this owner and of
-    // its successor.
+    // These must stay: finished objects, an operator's files, and the unfinished uploads of the
+    // current generation (2) and of a later one (3).
     let kept = [
         "catalog",
         "lock#0",

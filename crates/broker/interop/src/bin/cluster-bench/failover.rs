@@ -19,7 +19,8 @@ pub async fn measure(args: &Args) {
     for kill in 0..args.kills {
         let leader = cluster.await_ready().unwrap();
         let client = cluster.endpoint(leader).root_client().await;
-        // The SDK paces reconnects for the first 5 s of a connection.
+        // The SDK delays a reconnect during the first 5 s of a connection. Let that time pass, so
+        // that it does not add to the measured failover time.
         let connected = Instant::now();
         while connected.elapsed() < Duration::from_secs(5) {
             write(&client).await.unwrap();

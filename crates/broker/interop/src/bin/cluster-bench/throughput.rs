@@ -87,7 +87,7 @@ async fn run(
         create_topic(&endpoint.root_client().await, args.producers).await;
         for partition in 0..args.producers {
             let (client, mut batch) = (endpoint.root_client().await, batch(workload));
-            // Opens the partition.
+            // Send one batch first, so that opening the partition is not part of the measurement.
             send(&client, partition, &mut batch).await.unwrap();
             producers.push((client, partition, batch));
         }
@@ -108,7 +108,8 @@ async fn run(
     tasks.join_all().await;
     settle();
     let seconds = begin.elapsed().as_secs_f64();
-    // Writes that follow the acknowledgements count as well.
+    // Wait for background disk writes after the last acknowledgement, so that the write
+    // amplification includes them.
     tokio::time::sleep(Duration::from_secs(2)).await;
     let bytes = f64::from(each * args.producers) * (workload.messages * workload.payload) as f64;
     let mut device_bytes: Vec<f64> =

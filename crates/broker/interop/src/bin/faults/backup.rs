@@ -16,9 +16,9 @@ use crate::session::{
 };
 use crate::{disk, logs, matrix, volumes};
 
-/// Backs up a node while it refills an empty `streams/`, and again when it is ready. The first
-/// backup may fail. A backup that succeeds must hold everything that was acknowledged before the
-/// restart.
+/// Restarts a node with an empty `streams/`, and backs it up twice: while it copies its partitions
+/// from the peers, and when it is ready. The first backup may fail. A backup that succeeds must
+/// hold everything that was acknowledged before the restart.
 pub fn back_up_while_refilling(
     harness: &mut Harness,
     node: usize,

@@ -28,8 +28,8 @@ pub struct Batch {
 }
 
 impl Batch {
-    /// Creates a random batch. A large batch is near or above the size at which the entry log
-    /// stores only a reference to it. A small batch is stored in the entry log itself.
+    /// Creates a random batch. A large batch is near or above the size at which the Raft WAL stores
+    /// only a reference to it. A small batch is stored in the Raft WAL itself.
     pub fn new(random: &mut Rng, is_large: bool) -> Batch {
         let count = random.within(1..12);
         let bytes = match is_large {

@@ -71,8 +71,8 @@ fn apply(
         sleep(random.millis(200..2000));
     }
     harness.halt(&[node], random.pick(&[ProcessState::Dead, ProcessState::Stopping]))?;
-    // A rollback to an older state is indistinguishable from a crash, so it is safe only once the
-    // other nodes have a leader.
+    // A node whose files are rolled back cannot tell that from a crash, so it would vote although
+    // it lacks acknowledged entries. Wait until the other nodes have a leader before damaging it.
     harness.check_service()?;
     harness.is_damaged[node] = true;
     let position = matrix::pick_used_byte(path, random);
@@ -112,7 +112,8 @@ pub fn inject_bit_rot(
         harness.operator.send(at, true)?;
     }
     let end = harness.shared.ledger(at).end();
-    // One more batch keeps the damage out of the tail block, which a running node rewrites.
+    // Send one more batch, so that the batches to damage are not in the log's last disk block. A
+    // running node rewrites that block, which would undo the damage.
     harness.operator.send(at, true)?;
     if nodes.len() > 1 && random.once_in(2) {
         harness.halt(nodes, ProcessState::Dead)?;
@@ -139,12 +140,12 @@ pub fn inject_bit_rot(
     nodes.iter().try_for_each(|&node| recover(harness, node, true))
 }
 
-/// Commits batches on a bare majority and damages one of them in the entry log of `voter`. Then
+/// Commits batches on a bare majority and damages one of them in the Raft WAL of `voter`. Then
 /// restarts `voter` with only the nodes that never had the batches, so that they could hold an
 /// election.
 pub fn damage_voter(harness: &mut Harness, voter: usize, random: &mut Rng) -> Result<(), String> {
-    // Restart the voter with the long checkpoint interval, because a checkpoint would make the
-    // entries unnecessary.
+    // Restart the voter with the long checkpoint interval. Damage to its Raft entries would have no
+    // effect once a checkpoint covers them.
     harness.halt(&[voter], ProcessState::Dead)?;
     harness.revive(voter, false)?;
     let (leader, mut lagging) = (harness.cluster.await_ready()?, harness.all_nodes());
@@ -158,7 +159,8 @@ pub fn damage_voter(harness: &mut Harness, voter: usize, random: &mut Rng) -> Re
         .map(|_| harness.operator.send(at, false))
         .collect::<Result<Vec<_>, _>>()?;
     harness.halt(&harness.running_nodes(), ProcessState::Dead)?;
-    // Prefer the first batch: a node that has lost it has no reason to refuse its vote.
+    // Prefer to damage the first batch. The voter then loses all of the new entries, so Raft's
+    // comparison of logs would not keep it from voting for a lagging node.
     let batch = if random.once_in(3) { random.pick(&sent) } else { sent[0] };
     let segments = logs::files(&harness.cluster.nodes[voter].data.join(ENTRY_LOG), "log");
     let found = segments.iter().rev().find_map(|path| {

@@ -28,7 +28,7 @@ pub fn unequal_disks(harness: &mut Harness, leader: usize, random: &mut Rng) -> 
     let reserve = harness.disks[leader].space().1 / 8;
     harness.log(&format!("  nodes {small:?}: small disks"));
     if random.once_in(2) {
-        // This node stops storing batches, and needs a snapshot later.
+        // Leave one node so little space that it stops storing batches, and needs a snapshot later.
         harness.disks[small[0]].leave_free(reserve / 3);
     }
     // Reduce the free space with each send, because a tiered node frees space by evicting segments.

@@ -15,7 +15,8 @@ use crate::cache::{CachedImage, DEVICE_BYTES, SECTOR};
 const IN_NAMESPACE_VARIABLE: &str = "CORELOG_FAULTS_APART";
 
 /// Re-executes this program in a private mount namespace, unless it is already in one. `unshare`
-/// remains its parent, so the process that serves the devices never performs the last unmount.
+/// stays alive as the parent, so the namespace outlives this process. This process serves the
+/// simulated disks' I/O, so it must not be the one whose exit unmounts them.
 pub fn enter_namespace() -> Result<(), String> {
     if std::env::var_os(IN_NAMESPACE_VARIABLE).is_some() {
         return Ok(());

@@ -59,7 +59,8 @@ pub enum Fault {
     Damage,
 }
 
-/// Failures of processes, links and power, with their weights. The slow ones are rare.
+/// Failures of processes, links and power, each with its relative probability. Faults that take
+/// long to run have low weights.
 pub const TRANSIENT: &[(Fault, usize)] = &[
     (Fault::KillOne, 8),
     (Fault::KillLeader, 4),
@@ -142,8 +143,8 @@ impl Fault {
         )
     }
 
-    /// Whether the fault needs a healthy cluster with a leader, and so must be the first of its
-    /// episode.
+    /// Whether the fault needs a healthy cluster with a leader, and so must be the first in its
+    /// group of overlapping faults.
     fn needs_healthy_cluster(self) -> bool {
         use Fault::*;
         let overlaps = matches!(
@@ -268,7 +269,7 @@ impl Fault {
             Fault::Damage => damage::apply_next_case(harness, random)?,
         }
         harness.check_logs()?;
-        // Some faults last longer than an election.
+        // Occasionally leave the fault in effect for longer than an election takes.
         let is_long = random.once_in(12);
         sleep(random.millis(if is_long { 2000..4000 } else { 0..500 }));
         Ok(())

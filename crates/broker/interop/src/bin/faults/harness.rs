@@ -23,8 +23,8 @@ use crate::operator::{Operator, Retention};
 use crate::random::RngExt;
 use crate::session::{RECOVERY_TIMEOUT, RetryPolicy, RoundState, Session};
 
-/// Each seed starts this many cases further into the damage matrix, which is about as many as one
-/// round covers.
+/// The list of damage cases is rotated by this many cases per seed. One round covers about that
+/// many, so rounds with consecutive seeds test different cases.
 const CASES_PER_SEED: usize = 17;
 
 /// Events in the log of a node that gets a snapshot.
@@ -56,8 +56,8 @@ pub struct Harness {
     pub process_states: Vec<ProcessState>,
     /// Whether each node's process has the short checkpoint interval.
     pub has_short_checkpoints: Vec<bool>,
-    /// Whether the current fault has damaged each node's files, so that the node may report itself
-    /// as suspect.
+    /// Whether the current fault has damaged each node's files. Only such a node is allowed to log
+    /// that it may have lost entries.
     pub is_damaged: Vec<bool>,
     /// The bucket directory of each node that uses tiering.
     pub buckets: Vec<Option<PathBuf>>,
@@ -314,8 +314,9 @@ impl Harness {
                 return Ok(());
             }
             self.log(&format!("  electing node {node}"));
-            // First only `node` receives entries, so that its log is the longest. Then only `node`
-            // can request votes.
+            // Close links in two steps. First only `node` can receive entries, so that its log
+            // becomes the longest. Then only `node` can send requests, so that no other node can
+            // win the election.
             for targets in [self.other_nodes(node), vec![node]] {
                 for source in self.other_nodes(node) {
                     let links = &mut self.network.state().links[source];

@@ -25,17 +25,18 @@ struct SendRecord {
     batch: Batch,
     outcome: Outcome,
     sent_at: Instant,
-    /// The ledger's end offset when the batch was sent. The batch cannot be stored before it.
+    /// The partition's known end offset when the batch was sent. The batch cannot be stored before
+    /// it.
     min_offset: u64,
     /// The batch's base offset, once a confirmation or a poll has shown it.
     base: Option<u64>,
 }
 
-/// The record of one partition. Its methods return the violated guarantee as an error.
+/// The expected state of one partition, according to the replies that clients have received. Its
+/// methods return the violated guarantee as an error.
 #[derive(Default)]
 pub struct Ledger {
     sends: HashMap<u64, SendRecord>,
-    /// Batches by base offset.
     by_offset: BTreeMap<u64, Batch>,
     /// The consumer offset whose store was last acknowledged.
     stored: Option<u64>,
@@ -95,8 +96,8 @@ impl Ledger {
         base.map_or(Ok(()), |base| self.record_base_offset(batch, base))
     }
 
-    /// Checks and records the messages of a poll from offset `from`. `bounds` are the ledger's
-    /// bounds when the poll began.
+    /// Checks and records the messages of a poll from offset `from`. `bounds` is the result of
+    /// `known_offset_range` when the poll began.
     pub fn check_poll<'a>(
         &mut self,
         from: u64,

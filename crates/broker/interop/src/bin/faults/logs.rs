@@ -13,7 +13,7 @@ const MESSAGE_COUNT: usize = 48;
 const FRAME_HEADER: usize = 48;
 const INCARNATION: usize = 32;
 
-/// The partition of a node's entry log, relative to its data directory.
+/// The partition of a node's Raft WAL, relative to its data directory.
 pub const ENTRY_LOG: &str = "cluster/log/streams/0/topics/0/partitions/0";
 
 /// A batch in a segment.

@@ -16,7 +16,8 @@ use crate::traffic;
 const OUTAGE_MAX: Duration = Duration::from_secs(40);
 
 pub const SHORT_EXPIRY: Duration = Duration::from_secs(5);
-/// Longer than a round, and shorter than the largest clock jump.
+/// Longer than a test round, so no message really expires. Shorter than the largest injected clock
+/// jump, so a node with that clock considers every message expired.
 const LONG_EXPIRY: Duration = Duration::from_secs(1000 * 3600);
 
 /// The retention settings that faults apply to the `retained` topic.
@@ -48,8 +49,8 @@ impl Operator {
         Ok(())
     }
 
-    /// Polls the partitions with retention from offset 0, so that the ledgers check their start
-    /// offsets.
+    /// Polls the partitions with retention from offset 0, which checks their start offsets against
+    /// their `PartitionModel`.
     pub fn check_start_offsets(&mut self) -> Result<(), String> {
         [HELD_BACK_PARTITION, EXPIRING_PARTITION]
             .into_iter()
@@ -64,7 +65,8 @@ impl Operator {
         self.poll(at, from, 200).map(drop)
     }
 
-    /// Stores the slow consumer's first offset, which holds back retention.
+    /// Stores offset 0 for the slow consumer. Retention does not delete messages that this consumer
+    /// has yet to read.
     pub fn hold_back_retention(&mut self) -> Result<(), String> {
         self.send(HELD_BACK_PARTITION, false)?;
         self.retry("storing an offset", async |session| {

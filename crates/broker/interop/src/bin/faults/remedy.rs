@@ -80,8 +80,8 @@ fn check_health(harness: &mut Harness, node: usize) -> Result<(), String> {
         return Err(format!("/ready says {:?}", process.readiness()));
     }
     if harness.buckets[node].is_some() {
-        // Pause the churn, because a catalog that changes faster than it is uploaded is never
-        // current.
+        // Pause the creation and deletion of topics and users. Otherwise the catalog could change
+        // faster than it is uploaded, and the bucket's copy would never be current.
         harness.shared.is_churn_paused.store(true, Relaxed);
         let metrics = wait_for("a current catalog", REMEDY_DELAY, || {
             process.get("/metrics").filter(|it| it.contains("\ncorelog_tier_catalog_current 1"))

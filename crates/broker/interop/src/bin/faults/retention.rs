@@ -1,5 +1,5 @@
-//! Faults that give a follower a wrong view of retention, and then make it the leader. The ledgers
-//! report a start offset that is too high or has decreased.
+//! Faults that give a follower a wrong view of retention, and then make it the leader.
+//! `PartitionModel` reports a start offset that is too high or has decreased.
 
 use std::sync::atomic::Ordering;
 use std::thread::sleep;
@@ -41,7 +41,7 @@ pub fn join_while_retention_is_held_back(harness: &mut Harness, node: usize) -> 
 pub fn miss_longer_expiry(harness: &mut Harness, node: usize) -> Result<(), String> {
     harness.set_retention(Retention::Short)?;
     harness.operator.send(EXPIRING_PARTITION, false)?;
-    // The next entry carries the commit to the followers.
+    // Send a second batch, whose replication tells the followers that the first one is committed.
     harness.operator.send(EXPIRING_PARTITION, false)?;
     harness.set_links(node, Link::Closed);
     harness.set_retention(Retention::Long)?;

@@ -41,7 +41,8 @@ pub struct Round<'a> {
 }
 
 impl Round<'_> {
-    /// Runs the episodes. Violations that leave the cluster working are recorded in `shared`.
+    /// Injects and heals each of the `episodes`, which are groups of overlapping faults. Violations
+    /// that leave the cluster working are recorded in `shared`.
     pub fn run(&self, episodes: &[Vec<Fault>], random: &mut Rng) -> Result<(), String> {
         let runtime = self.runtime.handle().clone();
         let mut harness =
@@ -134,8 +135,8 @@ impl Round<'_> {
             fault.inject(harness, random)?;
             self.shared.add_to_counter(&format!("faults: {fault:?}"), 1);
         }
-        // Check the service in only some episodes. The others are healed immediately, possibly in
-        // the middle of an election.
+        // Only sometimes check that the cluster serves during the faults. That check waits for a
+        // leader, and faults should also be healed in the middle of an election.
         if random.once_in(2) && harness.has_at_most_one_faulty_node() {
             harness.check_service()?;
         }

@@ -38,8 +38,8 @@ pub fn partition_directory(at: usize) -> PathBuf {
     format!("streams/0/topics/{topic}/partitions/{}", PARTITIONS[at].1).into()
 }
 
-/// After healing, every client must get a response within this time. It allows for one of the SDK's
-/// deadlines of 30 s.
+/// After the faults are undone, every client must get a response within this time. It is long
+/// enough for one request to run into the SDK's timeout of 30 s first.
 pub const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Counters by name.
@@ -69,7 +69,7 @@ impl RoundState {
         RoundState { pace, ..RoundState::default() }
     }
 
-    /// The ledger of the partition at this index of [`PARTITIONS`].
+    /// The model of the partition at this index of [`PARTITIONS`].
     pub fn ledger(&self, partition: usize) -> MutexGuard<'_, Ledger> {
         self.ledgers[partition].lock().unwrap()
     }

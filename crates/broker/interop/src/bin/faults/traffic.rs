@@ -36,12 +36,13 @@ pub async fn create(client: &IggyClient) -> Result<(), IggyError> {
     Ok(())
 }
 
-/// Sends to all partitions, at about 250 kB/s at the full pace.
+/// Sends to all partitions, at about 250 kB/s unless `--pace` lengthens the pauses.
 pub async fn produce(mut session: Session) {
     while session.shared.is_running() {
         let at = session.random.within(0..PARTITIONS.len());
         let is_large = session.random.once_in(8);
-        // The outcome is recorded in the ledger.
+        // Errors are expected during faults, and `send` records the outcome in the partition's
+        // model.
         let _ = send(&mut session, at, is_large).await;
         // Send in bursts, so that faults hit requests in flight.
         if session.random.once_in(4) {
@@ -117,8 +118,8 @@ pub async fn store_reader_offset(
 }
 
 /// Tails the partitions at the given indexes of [`PARTITIONS`], stores the consumer's offsets and
-/// reads them back. In [`HELD_BACK_PARTITION`] it advances for only 3 s in every 15, so it pauses
-/// for longer than the short expiry.
+/// reads them back. It reads [`SLOW_CONSUMER_PARTITION`] for only 3 s in every 15, so that unread
+/// messages there become older than `SHORT_EXPIRY`.
 pub async fn tail_partitions(mut session: Session, partitions: Vec<usize>) {
     let (shared, begin) = (session.shared.clone(), Instant::now());
     let (stream, reader) = (id(STREAM), Consumer::new(id(READER)));
@@ -149,7 +150,8 @@ pub async fn tail_partitions(mut session: Session, partitions: Vec<usize>) {
             shared
                 .record_if_violation(PARTITIONS[at], shared.ledger(at).check_stored_offset(found));
         }
-        // The outcome is recorded in the ledger.
+        // Errors are expected during faults, and the call records the outcome in the partition's
+        // model.
         let _ = store_reader_offset(&mut session, at, offset).await;
     }
 }

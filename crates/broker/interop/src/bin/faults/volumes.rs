@@ -20,11 +20,11 @@ use crate::session::{HELD_BACK_PARTITION, partition_directory};
 use crate::{logs, matrix};
 
 const DETECTION_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a fault waits for a step that the cluster may take but does not have to.
+/// How long to wait for a node to apply an entry where the test continues even if it does not.
 const OPTIONAL_STEP_WAIT: Duration = Duration::from_secs(10);
 /// Three of the short checkpoint intervals, after which a node has purged its applied entries.
 const PURGE_WAIT: Duration = Duration::from_secs(3);
-/// A batch of this size is stored only in its partition, and not in the entry log.
+/// A batch of this size is stored only in its partition, and not in the Raft WAL.
 const LARGE_BYTES: u64 = 70_000;
 const SMALL_BYTES: u64 = 100;
 
@@ -64,8 +64,9 @@ pub fn restart_with_streams(
 }
 
 /// Kills the leader while it has an unreplicated batch, whose offset the other nodes then reuse.
-/// The node refills an empty `streams/` and then gets its old directory back. As leader it must
-/// serve the acknowledged messages.
+/// The node restarts with an empty `streams/`, catches up, and restarts again with its old
+/// `streams/`. When it is then made the leader, it must serve the acknowledged messages instead of
+/// the unreplicated batch.
 pub fn stale_volume(
     harness: &mut Harness,
     later_sends: usize,
@@ -116,9 +117,12 @@ fn kill_with_unreplicated_batch(
     Err("no isolated leader wrote a batch".to_owned())
 }
 
-/// A bare majority acknowledges batches while the other nodes' disks are full. All but one node of
-/// that majority are killed, and restart only after the remaining one has lost its disk. They then
-/// hold the last copies.
+/// Tests that batches survive when their only copies are on nodes that were down:
+///
+/// 1. A bare majority acknowledges batches while the other nodes' disks are full.
+/// 2. All but one node of that majority are killed.
+/// 3. The remaining node loses its disk.
+/// 4. The killed nodes restart, and must still have the batches.
 pub fn lose_disk_while_others_are_full(
     harness: &mut Harness,
     random: &mut Rng,
@@ -161,8 +165,8 @@ pub fn lose_disk_while_others_are_full(
     harness.cluster.await_ready().map(drop)
 }
 
-/// A follower falls behind for lack of space, and then a majority needs it. That majority must serve
-/// once the follower has space again.
+/// Fills a follower's disk so that it falls behind, and then stops other nodes until there is no
+/// majority without it. The cluster must serve again once the follower has space.
 pub fn full_follower(harness: &mut Harness, full: usize, random: &mut Rng) -> Result<(), String> {
     exhaust_disk(harness, full, random)?;
     let (stream, mut others) =
@@ -174,7 +178,7 @@ pub fn full_follower(harness: &mut Harness, full: usize, random: &mut Rng) -> Re
         harness.halt(rest, ProcessState::Dead)?;
         rest.iter().try_for_each(|&node| harness.revive(node, true))?;
     }
-    // Sometimes longer than a leader waits for a commit.
+    // The delay sometimes exceeds the 10 s after which a leader that cannot commit stops serving.
     sleep(random.millis(0..12_000));
     harness.log(&format!("  node {full}: has space"));
     harness.disks[full].release_space();
