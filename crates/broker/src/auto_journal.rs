@@ -13,8 +13,8 @@ pub(crate) fn is_marked(data: &Path) -> bool {
     data.join(MARKER).exists()
 }
 
-/// Creates the marker. A failure is ignored, because it only makes writes slower after the next
-/// start.
+/// A failure is ignored. Without the marker, later runs do not start a journal on demand, which
+/// affects only write performance.
 pub(crate) fn mark(data: &Path) {
     let _ = std::fs::File::create(data.join(MARKER));
 }

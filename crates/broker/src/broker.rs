@@ -39,7 +39,7 @@ use corelog::{Engine, EngineBuilder, Limits, Pinning, ShardContext};
 /// The interval at which a drain checks whether all connections have closed.
 const DRAIN_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 
-/// How long a stopping leader waits for its successor.
+/// How long a stopping leader waits for another node to take over the leadership.
 const RESIGN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The upper bound on queued logins. Each connection queues at most one.
@@ -213,9 +213,9 @@ pub struct Broker {
     scrubber: Arc<Scrubber>,
     /// Declared before the engine, so that it is dropped first.
     control_server: Option<backup::ControlServer>,
-    /// Must also be dropped before the engine.
+    /// Declared before `engine`, so that it is dropped first.
     node: Option<Node>,
-    /// Must also be dropped before the engine.
+    /// Declared before `engine`, so that it is dropped first.
     users_writer: users::WriteGuard,
     engine: Engine,
     shared: Arc<SharedState>,
@@ -349,8 +349,9 @@ impl Broker {
         // Load the users first, so that a failed start does not store a generated password that was
         // never shown.
         let table = users::file::load(&config.data).map_err(StartError::Users)?;
-        // All members of a cluster share one root password. If its file is lost, a temporary
-        // password is used until the node has recovered the cluster's.
+        // All members of a cluster share one replicated root password, so a member ignores the
+        // configured one. If a member's password file is lost, it uses a temporary password until
+        // it has recovered the file from the cluster.
         let is_lost = !config.data.join(credentials::FILE_NAME).exists();
         let given = config.password.as_ref().filter(|_| !is_member || is_lost);
         let root_password = credentials::resolve_root_password(&config.data, given, &mut hasher)

@@ -33,9 +33,9 @@ struct ConnectionEntry {
     user: u32,
     /// The session number. Valid only while `client` is set.
     session: u64,
-    /// The groups that the connection has joined and not explicitly left, so it is either a member
-    /// or was evicted. The set outlives a login. Once it has [`JOINED_GROUPS_MAX`] entries, it is
-    /// treated as containing every group.
+    /// The groups that the connection has joined and not explicitly left. This includes groups from
+    /// which it was removed without asking. A logout does not clear the set. To bound its size, a
+    /// set with [`JOINED_GROUPS_MAX`] entries is treated as containing every group.
     joined_groups: BTreeSet<GroupId>,
     liveness: Arc<Liveness>,
 }
@@ -96,8 +96,8 @@ impl ClientRegistry {
     }
 
     /// Expires the clients that have been silent for too long at `now`. `release` ends a client's
-    /// group memberships, and returns whether it had any. Clients that had any are marked as stale
-    /// and returned.
+    /// group memberships, and returns whether it had any. Clients that had any are marked as timed
+    /// out and returned.
     ///
     /// As in [`Registration::log_out`], `release` is called with the table locked, at most once per
     /// client.
@@ -197,8 +197,8 @@ impl Registration {
         self.number as u32
     }
 
-    /// Records a request from the client. Clears the client's stale mark, and returns false if it
-    /// was set.
+    /// Records a request from the client. Returns false, once, if the client's group memberships
+    /// were ended since its previous request because it was silent for too long.
     pub(crate) fn record_activity(&self) -> bool {
         self.liveness.last_active_secs.store(self.clients.now(), Ordering::Relaxed);
         // Load before swapping: a swap would take the cache line away from other cores on every

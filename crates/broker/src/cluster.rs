@@ -28,9 +28,9 @@ pub struct ClusterOptions {
     pub listen: Option<SocketAddr>,
     /// The `HOST:PORT` that other nodes dial. Default: `listen`.
     pub peer_address: Option<String>,
-    /// The `HOST:PORT` that clients are told to connect to, even by a single node. The default is
-    /// the listen address. A single node that listens on every interface reports the address that
-    /// the client connected to.
+    /// The `HOST:PORT` that is advertised to clients. It also applies without a cluster. The
+    /// default is the listen address. A single node that listens on every interface reports the
+    /// address that the client connected to.
     pub client_address: Option<String>,
     /// A file with the secret that all nodes share. It is required.
     pub secret_file: Option<PathBuf>,
@@ -147,7 +147,8 @@ fn node_options(config: &Config, addresses: Addresses, credentials: Credentials)
     options
 }
 
-/// See [`corelog_cluster::restore`]. A single node has no `credentials`.
+/// Replaces a lost, damaged or outdated catalog with the leader's: see
+/// [`corelog_cluster::restore`]. Does nothing without `credentials`, that is, outside a cluster.
 pub(crate) fn restore(
     config: &Config,
     credentials: Option<Credentials>,
@@ -160,8 +161,8 @@ pub(crate) fn restore(
 /// Renames a member's damaged credential files to `{name}.damaged`. The node restores them from the
 /// cluster before it accepts a login.
 pub(crate) fn set_aside_damaged_credentials(data: &Path) {
-    // The checksum of the `users` file does not cover its version, so a newer version also counts
-    // as damage.
+    // The checksum of the `users` file does not cover its version field. An unknown version may
+    // therefore be corruption, so it also counts as damage.
     let has_users: fn(&[u8]) -> bool = |bytes| users::file::decode(bytes).is_ok();
     for (name, is_sound) in
         [(users::file::NAME, has_users), (credentials::FILE_NAME, credentials::is_sound)]

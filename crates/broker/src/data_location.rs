@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use crate::log::Events;
 
-/// Bounds of the search below a new data directory.
+/// Limits on the search for an existing data directory inside a new one.
 const DEPTH_MAX: usize = 3;
 const ENTRIES_MAX: usize = 1000;
 
@@ -17,8 +17,8 @@ pub(crate) fn check(data: &Path, is_new: bool) {
     if corelog::file_system_name(&data) == "tmpfs" {
         Events::default().data_on_tmpfs(&data);
     }
-    // Report the outermost data directory, because a cluster's entry log is a nested data directory
-    // itself.
+    // Report the outermost data directory. An inner one may be a cluster node's Raft log, which is
+    // itself stored as a data directory.
     if let Some(existing) = data.ancestors().skip(1).filter(|dir| is_data_directory(dir)).last() {
         Events::default().data_inside_existing(&data, existing);
     } else if is_new

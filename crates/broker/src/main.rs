@@ -42,11 +42,13 @@ fn configure_and_run(unknown: &mut Vec<UnknownVariable>) -> ExitCode {
         Err(ConfigError::Document(text)) => return print(&text),
         Err(error) => return exit_with_error(&error, USAGE_EXIT_CODE),
     };
-    // The server logs its warnings, so that they have the format of its log.
+    // When the broker is about to serve, `serve` logs these warnings instead, so that they appear
+    // in the configured log format.
     if !settings.serves() {
         settings.warnings().iter().for_each(|why| warn(why));
     }
-    // These commands validate the few options that they use themselves.
+    // These commands use only a few options and validate them on their own, so they skip the check
+    // of the whole configuration.
     let checks_itself = settings.rebuild.is_some()
         || settings.scrub
         || settings.cluster.is_some()

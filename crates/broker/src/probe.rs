@@ -27,7 +27,8 @@ pub fn take_apart(mut bytes: &[u8]) -> usize {
         found += count_accepting_decoders(body);
         bytes = remainder;
     }
-    // A remainder that is not a valid frame may still be a valid body.
+    // Trailing bytes that are not a valid frame may still decode as a command body, so try them
+    // too.
     found + count_accepting_decoders(bytes)
 }
 

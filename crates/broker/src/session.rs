@@ -13,7 +13,7 @@ use crate::wire::operation::Operation;
 use corelog::consumers::{ClientId, ConsumerKey, Groups};
 use corelog::streams::OptionKeys;
 
-/// The number of replies that are cached for a client that retries a change.
+/// The number of replies that are cached in case the client retries a metadata request.
 const CACHED_REPLIES_MAX: usize = 5;
 
 /// One connection's state.
@@ -29,9 +29,9 @@ pub(crate) struct Session {
     /// The round-robin position for the next group poll that names no partition.
     pub(crate) poll_cursor: usize,
     pub(crate) affinity: Affinity,
-    /// The current poll's share of the budget for oversized batches.
+    /// The memory that the current poll has reserved from the budget for oversized batches.
     pub(crate) poll_claim: PollClaim,
-    /// The set of option keys that the client understands.
+    /// The set of topic option keys that the client understands.
     pub(crate) option_keys: OptionKeys,
     /// The named consumer that this connection used last.
     pub(crate) last_consumer: Option<ConsumerKey>,
@@ -85,8 +85,8 @@ impl Drop for Session {
 /// The state of a connection's current login.
 pub(crate) struct ActiveLogin {
     pub(crate) client: ClientId,
-    /// The client whose group memberships apply. It is `client`, unless ATTACH_CONSUMER_SESSION has
-    /// attached this login to another.
+    /// The client whose group memberships this login uses. It equals `client`, unless the command
+    /// ATTACH_CONSUMER_SESSION has attached this login to another client's session.
     pub(crate) member_client: ClientId,
     /// The session number, which replies carry.
     pub(crate) session: u64,

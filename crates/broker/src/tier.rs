@@ -42,7 +42,8 @@ impl Default for TierOptions {
 }
 
 impl TierOptions {
-    /// Sets up the store, if there is one. Makes no request.
+    /// Sets up the object store's client, if a store is configured. This does not contact the
+    /// store.
     pub(crate) fn open(&self) -> Result<Option<Tier>, OpenError> {
         let Some(location) = &self.location else { return Ok(None) };
         let tier = Tier::new(Store::open(&location.to_string())?)
@@ -50,8 +51,9 @@ impl TierOptions {
             .local_age(self.local_age)
             .seal_after(self.seal_after)
             .delete_after(self.delete_after)
-            // A poll holds reply memory, so it must not wait for the store inside the engine. The
-            // connection releases the memory and retries instead.
+            // A poll reserves memory for its reply, which would stay reserved while the engine
+            // waits for the object store. With a zero timeout the engine returns at once, and the
+            // connection releases the memory and retries.
             .read_timeout(Duration::ZERO)
             .checked_file(users::file::NAME, users::file::is_sound)
             .checked_file(credentials::FILE_NAME, credentials::is_sound);

@@ -1,4 +1,5 @@
-//! The commands that move a bucket between stopped data directories.
+//! The `tier restore`, `take-over` and `hand-over` commands, which transfer a bucket's ownership
+//! between data directories while no broker runs on them.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -137,8 +138,9 @@ pub fn take_over(
                 error => ProcedureError::TakeOver(error),
             },
         )?;
-        // Opening the engine advances each log's end over the adopted messages. Do it now, because
-        // an older release would not, and would reuse their offsets.
+        // Opening the engine advances each partition's end offset past the messages that were
+        // adopted from the bucket. Do that here, because the next start may be of an older release,
+        // which would not advance it and would assign those offsets again.
         if taken.changes.iter().any(|(_, change)| matches!(change, Adjustment::Extended(_))) {
             drop(
                 offline_engine_builder(config)

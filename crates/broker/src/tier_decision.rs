@@ -1,4 +1,5 @@
-//! The commands that record an operator's decision about the bucket, as a marker that the engine consumes.
+//! The `tier claim`, `confirm` and `discard` commands. Each records an operator's decision about
+//! the bucket as a marker in the data directory, on which the engine then acts.
 
 use std::io;
 use std::path::Path;
@@ -9,7 +10,7 @@ use corelog::tier::CatalogConflict;
 use crate::Config;
 use crate::backup::offline;
 
-/// A decision that the engine cannot make itself.
+/// An operator's decision about the bucket, which the engine cannot safely make itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum TierDecision {
@@ -21,7 +22,6 @@ pub enum TierDecision {
     Discard,
 }
 
-/// Whether a broker has used this data directory with a bucket.
 pub(crate) fn has_bucket_record(data: &Path) -> bool {
     [OWNER_FILE, SAVED_CATALOG_FILE].iter().any(|name| data.join(name).exists())
 }
@@ -36,8 +36,8 @@ impl TierDecision {
         }
     }
 
-    /// Stores the decision in `config.data`, whether or not a broker runs. Returns what happens
-    /// next.
+    /// Stores the decision in `config.data`, whether or not a broker runs. Returns a message for
+    /// the operator that describes what happens next.
     ///
     /// # Errors
     /// The data directory is not tiered or cannot be written, or there is nothing to discard.

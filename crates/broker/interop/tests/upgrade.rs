@@ -24,7 +24,8 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 /// consumer's offset prevents deletion.
 const RETAINED_TOPICS: [&str; 2] = ["lasting", "held"];
 
-/// The payload of message `number`. Every eighth is large enough to be stored by reference.
+/// The payload of message `number`. Every eighth is so large that the Raft log stores a reference
+/// to its batch instead of a copy.
 fn payload(number: u64) -> String {
     format!("{number:09} ").repeat(if number.is_multiple_of(8) { 20_000 } else { 10 })
 }
@@ -39,7 +40,7 @@ async fn retry<T: Debug>(request: impl AsyncFn() -> Result<T, IggyError>) -> T {
 struct LoadGenerator {
     client: IggyClient,
     rounds: u64,
-    /// The message numbers by offset, as last read.
+    /// For each topic, the message number at each offset, as the previous audit read it.
     last_read: RefCell<BTreeMap<&'static str, Vec<u64>>>,
     /// The highest start offset that the expiring topic has had.
     start: Cell<u64>,
@@ -61,7 +62,8 @@ impl LoadGenerator {
             match audits.try_recv() {
                 Ok(done) => {
                     load.audit().await;
-                    // Retention must make progress under this leader.
+                    // Keep sending until the expiring topic's start offset advances, which shows
+                    // that retention works under the current leader.
                     while load
                         .poll("expiring", 0)
                         .await
@@ -166,13 +168,13 @@ impl LoadGenerator {
     }
 }
 
-/// A cluster whose nodes may run different releases. Its program path is a symbolic link to one of
-/// them.
+/// A cluster whose nodes may run different releases. Nodes are started through a symbolic link,
+/// which is pointed at the wanted release's program first.
 struct MixedCluster {
     cluster: Cluster,
     link: PathBuf,
     releases: [&'static str; 3],
-    /// Whether the old release supports only cluster level 1.
+    /// Whether the old release supports only feature level 1 of the cluster protocol.
     is_level_one: bool,
     audits: mpsc::Sender<mpsc::Sender<u64>>,
 }
@@ -206,8 +208,9 @@ impl MixedCluster {
         until("the node to catch up", || applied(node), |index| *index >= goal);
     }
 
-    /// Keeps the node down until it needs a snapshot, which only nodes of the other release can
-    /// send.
+    /// Restarts the node with `release`, after a downtime so long that it needs a snapshot. All
+    /// other nodes must run the other release, so that the snapshot is transferred between
+    /// releases.
     fn restart_from_snapshot(&mut self, node: usize, release: &'static str) {
         assert!((0..3).all(|other| other == node || self.releases[other] != release));
         let has_snapshot = [6, 12, 24].into_iter().any(|seconds| {

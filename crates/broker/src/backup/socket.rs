@@ -36,7 +36,7 @@ const BACKUP_VERB: &[u8] = b"backup\0";
 const SELF_CONTAINED_VERB: &[u8] = b"self-contained\0";
 /// Linux's limit on the length of a path, including the final NUL.
 const PATH_MAX: usize = 4096;
-/// The limit on a `losses` request, large enough to accept the longest list of losses.
+/// Large enough for a `losses` request that names the longest possible list of data losses.
 const LOSSES_BYTES_MAX: usize = 4 << 20;
 const REPLY_MAX: u64 = 64 << 20;
 /// The time limit for sending a whole request or reply.

@@ -1,4 +1,5 @@
-//! The configuration checks that need no port, lock or write.
+//! Validates the configuration without binding a port, locking the data directory or writing a
+//! file.
 
 use std::io::ErrorKind;
 
@@ -63,7 +64,8 @@ impl Settings {
                 return Err(format!("cpus: this process may use none of them, only {usable:?}"));
             }
         }
-        // These commands serve no clients, and their user may have no access to the TLS key.
+        // Skip these checks for `backup`, `tier take-over` and `tier hand-over`. They serve no
+        // clients, and the user who runs them may have no access to the TLS key.
         if self.backup.is_none() && self.take_over.is_none() && !self.hand_over {
             config.certificate().map_err(|error| error.to_string())?;
             config.tier.open().map_err(|error| format!("tier: {error}"))?;
@@ -87,7 +89,8 @@ impl Settings {
     }
 }
 
-/// Replaces the engine's names for its limits with the broker's options.
+/// Adds `engine_` to each name of an engine limit in the error message `text`, so that the message
+/// names the broker's options.
 fn with_option_names(text: &str) -> String {
     let words = text.split(' ').map(|word| {
         let option = format!("engine_{word}");

@@ -20,8 +20,8 @@ pub(super) struct CommandLine {
     command: &'static Subcommand,
     /// The parsed arguments of the program, followed by those of each nested subcommand.
     levels: Vec<ArgMatches>,
-    /// Whether no subcommand was named. Such a command line must work as it did in earlier
-    /// releases.
+    /// A command line without a subcommand may have been written for an earlier release and must
+    /// keep working, so some of its mistakes cause only warnings.
     is_legacy_form: bool,
     prints_config: bool,
     pub(super) warnings: Vec<String>,
@@ -56,8 +56,8 @@ impl CommandLine {
         flags.generated_document()?.map_or(Ok(flags), |text| Err(ConfigError::Document(text)))
     }
 
-    /// Returns `mistake`, if there is one, as an error. For a legacy command line it only records a
-    /// warning.
+    /// Returns `mistake`, if there is one, as an error. For backward compatibility, a command line
+    /// without a subcommand gets only a warning.
     pub(super) fn reject(&mut self, mistake: Option<String>) -> Result<(), clap::Error> {
         match mistake {
             Some(why) if !self.is_legacy_form => {
@@ -71,8 +71,8 @@ impl CommandLine {
         Ok(())
     }
 
-    /// Describes the flags that the command would ignore. The environment and the file are not checked,
-    /// because a command shares them with the server.
+    /// Describes the flags that the subcommand would ignore. Options from the environment and the
+    /// configuration file are not checked, because those sources also configure the server.
     fn describe_unused_flags(&self) -> Option<String> {
         let keys = ["config"].into_iter().chain(OPTIONS.iter().map(|option| option.key));
         let given = keys.filter(|key| self.levels.iter().any(|level| level.contains_id(key)));
@@ -87,7 +87,8 @@ impl CommandLine {
             .then(|| format!("this command does not use {unused}, so leave that out"))
     }
 
-    /// The output of a command that only describes the program.
+    /// Returns the output of the `completions` or `man` subcommand, or `None` for any other
+    /// command.
     fn generated_document(&self) -> Result<Option<String>, clap::Error> {
         match self.command.path {
             "completions" => {
@@ -101,7 +102,7 @@ impl CommandLine {
         }
     }
 
-    /// The arguments of the command itself.
+    /// The arguments of the innermost subcommand.
     fn command_matches(&self) -> &ArgMatches {
         self.levels.last().expect("the program is the first level")
     }

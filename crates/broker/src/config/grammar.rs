@@ -44,8 +44,9 @@ const MAIN_OPTIONS: [(&str, &str); 11] = [
     ("cluster_secret_file", "File with the cluster's secret"),
 ];
 
-/// Builds the parser. Every level accepts every option, so that options can appear before or after
-/// a command, and so that an option without effect gets a better error than "unexpected argument".
+/// Builds the parser. The program and every subcommand accept every option, so that options can
+/// appear before or after a subcommand, and so that an option without effect gets a better error
+/// than "unexpected argument".
 pub(super) fn parser() -> Command {
     legacy_flags::add_to(command_tree(true))
 }

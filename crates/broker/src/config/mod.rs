@@ -3,19 +3,19 @@
 //! | module | contents |
 //! | --- | --- |
 //! | `options` | the table of all options |
-//! | `values` | parsing and formatting of sizes, durations and words |
+//! | `values` | parsing and formatting of sizes, durations and keywords |
 //! | `address`, `path` | host names, and paths that start with `~` |
 //! | `file` | the TOML file |
 //! | `subcommands` | the table of all commands |
 //! | `legacy_flags` | translates the flags that selected a command in earlier releases |
-//! | `grammar` | clap's tree, the help, completions and manual pages |
+//! | `clap_command` | clap's command tree, the help, completions and manual pages |
 //! | `flags` | a parsed command line |
 //! | `password` | the root password and its file |
-//! | `variables` | variables that set no option |
-//! | `read` | merges the sources |
-//! | `check` | ranges and conflicts |
-//! | `ineffective` | options that have no effect in the present state |
-//! | `overlap` | detects an output directory inside the bucket |
+//! | `unknown_env_vars` | `CORELOG_*` variables that set no option |
+//! | `read` | merges the flags, the environment and the file |
+//! | `check` | validates the options' ranges and combinations |
+//! | `ignored_options` | warns about options that are set but have no effect |
+//! | `bucket_overlap` | detects an output directory inside the bucket |
 //!
 //! The option `log_level` is `--log-level` on the command line, `CORELOG_LOG_LEVEL` in the
 //! environment and `log_level` in the file. Flags override the environment, which overrides the
@@ -67,7 +67,8 @@ pub struct Settings {
     warnings: Vec<String>,
     /// Whether to print the configuration and exit.
     pub print: bool,
-    /// Rebuild the catalog instead of serving, and give adopted topics this configuration.
+    /// Rebuild the catalog instead of serving. Topics that are found on disk and added to the
+    /// catalog get this configuration.
     pub rebuild: Option<corelog::TopicConfig>,
     /// Back up the data directory to this path instead of serving.
     pub backup: Option<PathBuf>,
@@ -77,17 +78,18 @@ pub struct Settings {
     pub restore: bool,
     /// Whether the restore leaves the bucket unmodified.
     pub read_only: bool,
-    /// Take the bucket over instead of serving.
+    /// Run `tier take-over` instead of serving, which makes the data directory the bucket's owner.
     pub take_over: Option<corelog::tier::OnDivergence>,
-    /// Upload everything instead of serving.
+    /// Run `tier hand-over` instead of serving, which uploads all local data to the bucket.
     pub hand_over: bool,
     /// Make the running broker scrub its data, instead of serving.
     pub scrub: bool,
-    /// List or accept losses instead of serving.
+    /// Run `losses` instead of serving, which lists unrecoverable messages or accepts their loss.
     pub losses: Option<crate::LossOptions>,
     /// The operator has confirmed the command in advance.
     pub yes: bool,
-    /// Record this decision instead of serving.
+    /// Record this decision about the bucket (`tier claim`, `confirm` or `discard`) instead of
+    /// serving.
     pub tier_decision: Option<crate::TierDecision>,
     /// Send this command to a running node instead of serving.
     pub cluster: Option<corelog_cluster::Action>,

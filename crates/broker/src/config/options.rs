@@ -140,7 +140,8 @@ macro_rules! option {
                 };
                 Ok(())
             },
-            // Omitting an option that was turned off would bring its default back.
+            // If the field is `None` but its default is not, write the keyword, such as "off". An
+            // omitted key would be read back as the default.
             to_toml: |settings| {
                 let none = || defaults().$($field).+.map(|_| format!("{:?}", $none));
                 settings.$($field).+.to_toml().or_else(none)

@@ -17,8 +17,9 @@ pub(super) fn expand(text: &OsStr, home: Option<OsString>) -> Result<PathBuf, St
         let home =
             home.ok_or_else(|| format!("{path:?}: HOME is not set; use an absolute path"))?;
         let expanded: PathBuf = Path::new(&home).components().chain(rest.components()).collect();
-        // Earlier releases took such a path literally. If it exists, expanding it would hide the
-        // data there.
+        // Earlier releases did not expand paths, so they may have stored data in a directory that
+        // is literally named `~` or `$HOME`. Fail if the literal path exists, rather than silently
+        // use another directory.
         return match exists {
             true => Err(format!(
                 "{path:?} is ambiguous, because the working directory has that name too; write \

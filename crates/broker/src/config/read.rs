@@ -115,14 +115,15 @@ impl Settings {
         };
         for (option, source) in OPTIONS.iter().zip(&self.sources) {
             let from = from(option, *source);
-            // Omit the default cache size, because in a saved file it would disable cache growth.
+            // Omit the default cache size. If this output is used as a configuration file, an
+            // explicit size would keep the cache from being sized from the available memory.
             let grows = option.key == "engine_cache_bytes" && self.broker.grow_cache;
             let value = (option.to_toml)(self).filter(|_| !grows);
             // Print `off` explicitly, because an omitted key would be read back as its default.
             let off = || (option.key == "tier_seal_after").then(|| "\"off\"".to_owned());
             let written = match value.or_else(off) {
-                // Comment the line out, because in a saved file it would prevent scaling to the
-                // machine.
+                // Comment the line out. If this output is used as a configuration file, the value
+                // would otherwise count as explicit and would not be scaled to the machine.
                 Some(value) if option.is_scaled() && *source == OptionSource::Default => {
                     writeln!(out, "# {} = {value} # default, scaled to the machine", option.key)
                 }

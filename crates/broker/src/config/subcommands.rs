@@ -28,7 +28,7 @@ impl Subcommand {
         SUBCOMMANDS.iter().find(|it| it.path == path).expect("clap's tree is built from this table")
     }
 
-    /// The last word of its path.
+    /// The last word of the full name, such as `restore` for `tier restore`.
     pub(super) fn name(&self) -> &'static str {
         self.path.rsplit_once(' ').map_or(self.path, |(_, name)| name)
     }

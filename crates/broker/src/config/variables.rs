@@ -22,8 +22,8 @@ pub struct UnknownVariable {
 }
 
 impl UnknownVariable {
-    /// Finds the unknown variables among the `names` of an environment. Kubernetes' service links
-    /// are not reported.
+    /// Finds the unknown variables among the `names` of an environment. The variables that
+    /// Kubernetes injects for a service, such as `CORELOG_SERVICE_HOST`, are not reported.
     pub fn among(names: impl IntoIterator<Item = OsString>) -> Vec<UnknownVariable> {
         let names: Vec<_> = names.into_iter().map(|it| it.to_string_lossy().into_owned()).collect();
         let others = [PASSWORD_VARIABLE, "CORELOG_CONFIG"].map(str::to_owned);

@@ -20,8 +20,8 @@ use super::hash::Hasher;
 use crate::root::random_bytes;
 use crate::sync::lock;
 
-/// The cache of verified passwords is cleared at this interval. Each entry took one hash
-/// computation, which bounds the cache's size.
+/// The cache of verified passwords is cleared at this interval. The cache needs no size limit,
+/// because adding an entry takes one slow hash computation, and only so many fit in the interval.
 const CACHE_CLEAR_INTERVAL: Duration = Duration::from_secs(60);
 
 /// An attempt that has waited this long is not checked: its client is about to give up.

@@ -16,7 +16,7 @@ const WINDOW: Duration = Duration::from_secs(60);
 
 /// A leaky bucket of failed logins for each address.
 pub(super) struct LoginRateLimiter {
-    /// The time after which one failure expires.
+    /// An address's count of failures drops by one per interval.
     expiry_per_failure: Duration,
     /// The time at which all failures of an address will have expired.
     clear_at: HashMap<IpAddr, Instant>,

@@ -10,8 +10,9 @@ use argon2::{Algorithm, Argon2, Block, Params, Version};
 /// The length of a salt in bytes.
 const SALT_LEN: usize = 16;
 
-/// The capacity to allocate, in blocks of 1 KiB. Above 32 MiB, glibc always maps an allocation separately
-/// and unmaps it when it is freed. The unused part is never touched.
+/// The capacity to allocate, in blocks of 1 KiB. This is more than a hash needs, because above 32
+/// MiB glibc always maps an allocation separately, and so returns it to the kernel when it is
+/// freed. The excess is never touched, so it does not become resident.
 const BLOCKS_RESERVED: usize = 33 << 10;
 
 /// A password hasher. It reuses its working memory until [`Hasher::release`] is called.

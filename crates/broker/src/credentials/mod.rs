@@ -5,7 +5,7 @@
 //! | `hash` | salted Argon2id hashes |
 //! | `file` | the root user's stored hash, and the choice of the password at startup |
 //! | `authenticator` | the thread that verifies passwords, one at a time |
-//! | `failures` | the rate limit on failed logins per address |
+//! | `login_rate_limit` | the rate limit on failed logins per address |
 
 mod authenticator;
 mod failures;

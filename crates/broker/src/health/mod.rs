@@ -19,14 +19,14 @@ pub(crate) use supervisor::Supervisor;
 
 use crate::wire::frame::FRAME_MAX;
 
-/// A send that storage refused makes the broker unready for at least this long.
+/// After an append fails with a storage error, the broker is unready for at least this long.
 const UNREADY_AFTER_FAILURE: Duration = Duration::from_secs(3);
 /// A disk with fewer free bytes than this counts as full.
 const FREE_BYTES_MIN: u64 = 1 << 20;
 /// The limit on the partitions that one readiness response reports.
 const REASONS_MAX: usize = 20;
-/// The advice for a cluster member whose log has diverged from the bucket. A member cannot take a
-/// bucket over.
+/// The advice for a cluster member whose log has diverged from the bucket. It differs from the
+/// advice for a single node, because a member cannot run `tier take-over`.
 const DIVERGED_MEMBER_ADVICE: &str = "the bucket holds other messages; start this node on an empty \
     directory and tier prefix, and replace it in the cluster";
 /// The advice for a cluster member whose catalog is outdated. A member cannot rebuild its catalog.
@@ -55,13 +55,12 @@ impl Health {
         }
     }
 
-    /// Records a successful send.
     pub(crate) fn append_succeeded(&self, partition: PartitionId) {
         self.refusals.clear(partition);
     }
 
-    /// Removes the recorded refusals whose cause is gone. While any refusal is recorded, every send
-    /// takes a lock.
+    /// Removes the recorded append failures whose cause is gone. This matters for performance,
+    /// because every send takes a lock while any failure is recorded.
     pub(crate) fn expire_refusals(&self, stats: &EngineStats) {
         self.refusals.find_unresolved(stats);
     }
@@ -93,8 +92,8 @@ impl Health {
             reasons.push("a disk operation is stalled".to_owned());
         }
         let tier = stats.tier.unwrap_or_default();
-        // A cluster member accepts sends before it has read its bucket, so an unread bucket does
-        // not make it unready.
+        // `Unread` means that the broker has not read its bucket yet. A cluster member accepts
+        // sends in that state, so it counts as ready.
         let blocks = |why: &TierError| {
             !matches!(why, TierError::Unread) || !corelog_cluster::is_member(data)
         };

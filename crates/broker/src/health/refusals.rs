@@ -36,8 +36,8 @@ impl AppendRefusals {
         }
     }
 
-    /// Returns a refusal whose cause still exists, and removes those that turn out to be resolved.
-    /// Blocks on file I/O.
+    /// Returns a recorded failure whose cause still exists, and removes those that turn out to be
+    /// resolved. Blocks on file I/O.
     pub(super) fn find_unresolved(&self, stats: &EngineStats) -> Option<AppendError> {
         let mut errors = self.with_errors(|errors| errors.clone());
         for (id, partition) in stats.shards.iter().flat_map(|shard| &shard.partitions) {

@@ -42,7 +42,7 @@ struct SupervisorState {
     /// the others.
     reopens_in_flight: HashMap<PartitionId, ReopenFuture>,
     logged_blockers: HashMap<(u32, u32, ConsumerKey), Instant>,
-    /// The partitions whose lost journal was logged.
+    /// The partitions that were already logged as read-only because their journal is lost.
     read_only: HashSet<PartitionId>,
 }
 
@@ -125,8 +125,9 @@ impl SupervisorState {
     }
 }
 
-/// Whether a retry may fix the failure. A missing or misplaced directory needs a restart instead,
-/// because an operator may be copying it back.
+/// Whether reopening the partition may fix the failure. A partition with a missing or misplaced
+/// directory is left until the next restart, because an operator may be in the middle of copying
+/// its files back.
 fn is_transient(reason: &FailureReason) -> bool {
     use storage::OpenError::{Io, Locked};
     match reason {

@@ -14,7 +14,7 @@ use std::task::{Context, Poll, Waker};
 pub(crate) struct Budget {
     max: usize,
     used: Cell<usize>,
-    /// The part of `used` that is held by provisional permits, whose final size is not known yet.
+    /// The part of `used_bytes` that is held by permits whose actual size is not known yet.
     provisional_bytes: Cell<usize>,
     waiting: RefCell<VecDeque<Rc<Waiter>>>,
     /// The statistics, which other threads can read.
@@ -26,7 +26,6 @@ pub(crate) struct Budget {
 #[derive(Debug, Default)]
 #[repr(align(128))]
 pub(crate) struct BudgetStats {
-    /// Bytes in use.
     pub(crate) used: AtomicU64,
     /// The number of times that a request had to wait.
     pub(crate) waits: AtomicU64,
@@ -58,7 +57,6 @@ impl Budget {
         Rc::new(Budget { max, used, provisional_bytes, waiting: RefCell::default(), stats })
     }
 
-    /// The capacity in bytes.
     pub(crate) fn max(&self) -> usize {
         self.max
     }
@@ -83,8 +81,8 @@ impl Budget {
         AcquireFuture { budget, waiter: Some(waiter) }.await
     }
 
-    /// Acquires `bytes` as an upper bound, which [`BudgetPermit::settle`] later adjusts to the
-    /// actual use. Cancel-safe.
+    /// Acquires `bytes` as an estimated upper bound, which [`BudgetPermit::set_actual_size`] later
+    /// corrects. Cancel-safe.
     pub(crate) async fn acquire_provisional(self: &Rc<Self>, bytes: usize) -> BudgetPermit {
         let mut permit = self.acquire(bytes).await;
         permit.is_provisional = true;
@@ -92,8 +90,9 @@ impl Budget {
         permit
     }
 
-    /// Whether the first waiter is blocked by bytes that are actually in use. Provisional permits
-    /// do not count, because they are settled soon without any action by a client.
+    /// Whether the first waiter is blocked by bytes that are actually in use. Permits with an
+    /// estimated size do not count, because the broker soon corrects their size without waiting for
+    /// a client.
     pub(crate) fn is_exhausted(&self) -> bool {
         let waiting = self.waiting.borrow();
         let in_use = self.used.get() - self.provisional_bytes.get();
@@ -130,8 +129,8 @@ impl Budget {
 }
 
 impl BudgetPermit {
-    /// Settles a provisional permit at its actual size of `bytes`. Any excess is charged without
-    /// waiting, because that memory is already allocated.
+    /// Replaces the permit's estimated size with `bytes`. Any excess over the estimate is charged
+    /// without waiting, because that memory is already allocated.
     pub(crate) fn settle(&mut self, bytes: usize) {
         self.clear_provisional();
         let reserved = std::mem::replace(&mut self.bytes, bytes);

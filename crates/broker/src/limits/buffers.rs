@@ -12,7 +12,8 @@ use bytes::{Bytes, BytesMut};
 
 use super::{Budget, BudgetPermit};
 
-/// The number of buffer sizes per power of two. A buffer exceeds its body by less than an eighth.
+/// The number of buffer sizes per power of two. With 8, rounding a request body's length up to a
+/// buffer size wastes less than an eighth.
 const SIZES_PER_DOUBLING: usize = 8;
 
 /// The limit on spare buffers, which bounds the time to search them.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::buffers::{BodyMemory, BufferPool};
 use super::{Budget, BudgetStats, SMALL_BODY_MAX};
 
-/// Bodies up to [`SMALL_BODY_MAX`] get the frame memory divided by this number.
+/// The pool for bodies up to [`SMALL_BODY_MAX`] gets a quarter of the shard's frame memory.
 const SMALL_SHARE_DIVISOR: usize = 4;
 
 /// The budgets and buffers for small and large request bodies.
@@ -16,8 +16,8 @@ pub(crate) struct FrameMemory {
 }
 
 impl FrameMemory {
-    /// Creates budgets of `max` bytes in total. A body that exceeds its budget is admitted on its
-    /// own.
+    /// Creates budgets of `max` bytes in total. A body that is larger than its whole budget is
+    /// admitted once no other body uses that budget.
     pub(crate) fn new(max: usize, stats: &Arc<BudgetStats>) -> FrameMemory {
         let small = max / SMALL_SHARE_DIVISOR;
         let part = |max| BufferPool::new(Budget::new(max, Arc::clone(stats)));

@@ -3,14 +3,14 @@
 //! | module | contents |
 //! | --- | --- |
 //! | `budget` | a shard's byte budget for frames or replies, with a FIFO wait queue |
-//! | `frames` | separate budgets for small and large request frames |
+//! | `frame_memory` | separate budgets for small and large request frames |
 //! | `buffers` | reuses the buffers of request bodies within a budget |
-//! | `plan` | divides the memory at startup |
-//! | `oversized` | shared memory for batches that exceed a shard's budgets |
-//! | `trimmer` | returns freed memory to the kernel near the limit |
-//! | `activity` | a connection's current phase and progress, and the signal that closes it |
+//! | `memory_plan` | divides the memory at startup |
+//! | `oversized_batches` | shared memory for batches that exceed a shard's budgets |
+//! | `heap_trimmer` | returns freed memory to the kernel near the limit |
+//! | `connection_activity` | a connection's phase and progress, and the signal that closes it |
 //! | `timeouts` | decides whether a connection has timed out; no I/O |
-//! | `tracker` | the connections of a shard, which are checked periodically |
+//! | `connection_tracker` | the connections of a shard, which are checked periodically |
 //! | `signal` | a one-shot signal that one task waits for |
 
 mod activity;
@@ -65,18 +65,23 @@ pub struct ClientsMay {
     /// there is no separate limit. A value below `connections` disables the migration of
     /// connections to their partition's shard.
     pub connections_per_shard: usize,
-    /// The maximum size of a frame including its header, in bytes: from 64 KiB to 64 MiB, the
-    /// default. A longer frame closes its connection.
+    /// The maximum size of a frame including its header, in bytes: from 64 KiB plus the 256-byte
+    /// header to 64 MiB, the default. A longer frame closes its connection.
     pub frame_bytes: usize,
     /// The total bytes for request bodies over 3,840 bytes, while they are received or served. Each
-    /// shard gets an equal share, of which a quarter is reserved for bodies up to 64 KiB. When it
-    /// is exhausted, socket reads pause. A body that exceeds a shard's share is admitted on its
-    /// own. The default, 256 MiB, grows to 64 MiB per shard, up to an eighth of the memory.
+    /// shard gets an equal share, of which a quarter is reserved for bodies up to 64 KiB. When a
+    /// share is exhausted, socket reads pause. A body that exceeds a shard's share is admitted
+    /// while the shard holds no other large body.
+    ///
+    /// The default is 256 MiB. With many shards it is raised to 64 MiB per shard, but not beyond an
+    /// eighth of the memory.
     pub frame_memory: usize,
     /// The total bytes for replies that clients have not read yet. Each shard gets an equal share.
-    /// Before a poll starts, it waits to reserve its largest possible reply (`poll_bytes` of the
-    /// engine's limits). Only a longer batch can exceed the budget, which is impossible unless
-    /// `frame_bytes` is above `poll_bytes`. The default, 256 MiB, grows to 128 MiB per shard, up to
+    /// Before a poll starts, it waits to reserve its largest expected reply (`poll_bytes` of the
+    /// engine's limits). The budget can be exceeded only by a single batch that is longer than
+    /// `poll_bytes`, which clients can send only if `frame_bytes` is above `poll_bytes`.
+    ///
+    /// The default is 256 MiB. With many shards it is raised to 128 MiB per shard, but not beyond
     /// an eighth of the memory.
     pub reply_memory: usize,
     /// The failed logins that are allowed per minute from one address (for IPv6, one /64 network).

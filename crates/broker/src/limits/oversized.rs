@@ -20,8 +20,9 @@ const RESERVATION_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) struct OversizedBudget {
     bytes: usize,
     free: Arc<Semaphore>,
-    /// The longest batch that a poll's ordinary reply memory covers. `None` if memory is so
-    /// plentiful that no batch needs a reservation.
+    /// A poll of a batch longer than this needs a reservation from this budget, because the memory
+    /// that every poll reserves from its shard's reply budget does not cover it. `None` if memory
+    /// is so plentiful that no poll needs a reservation.
     ordinary_batch_max: Option<usize>,
     /// Cloned by each waiting request, so that its reference count is the number of waiters plus
     /// one.
@@ -31,15 +32,16 @@ pub(crate) struct OversizedBudget {
     transfers: Arc<()>,
 }
 
-/// Bytes of the budget, which are released when this is dropped.
+/// Bytes of the budget that are reserved while a frame is received or a reply is sent. They are
+/// released when this is dropped.
 pub(crate) struct Reservation {
     _permit: OwnedSemaphorePermit,
     _transfer: Option<Arc<()>>,
 }
 
-/// A poll's share of the oversized budget. If the share is not available at once, the poll is
-/// deferred: its connection releases the reply memory, waits for the share, and repeats the
-/// request.
+/// The memory that a poll has reserved from the [`OversizedBatchBudget`]. If that memory is not
+/// available at once, the connection releases its permit from the shard's reply budget, waits for
+/// the memory, and repeats the poll.
 #[derive(Default)]
 pub(crate) struct PollClaim {
     permit: Option<OwnedSemaphorePermit>,
@@ -51,7 +53,8 @@ impl PollClaim {
         self.deferred_bytes.is_some()
     }
 
-    /// Awaits `work`, and releases the share if that takes longer than [`RESERVATION_TIMEOUT`].
+    /// Awaits `work`. If that takes longer than [`RESERVATION_TIMEOUT`], releases the reserved
+    /// memory and keeps waiting.
     pub(crate) async fn hold_during<T, S: Future<Output = ()>>(
         &mut self,
         work: Pin<&mut impl Future<Output = T>>,
@@ -97,7 +100,7 @@ impl OversizedBudget {
         2 * batch_bytes
     }
 
-    /// The longest batch that a poll with `claim` may load.
+    /// The longest batch that a poll with `reservation` may load.
     pub(crate) fn batch_max(&self, claim: &PollClaim) -> usize {
         let held = claim.permit.as_ref().map_or(0, OwnedSemaphorePermit::num_permits);
         match self.ordinary_batch_max {
@@ -108,7 +111,7 @@ impl OversizedBudget {
         }
     }
 
-    /// True if a poll's reply memory does not cover a batch of `len` bytes.
+    /// True if a batch of `len` bytes exceeds what a poll reserves from its shard's reply budget.
     fn is_oversized(&self, len: usize) -> bool {
         self.ordinary_batch_max.is_some_and(|ordinary| len > ordinary)
     }
@@ -119,8 +122,8 @@ impl OversizedBudget {
         Reservation { _permit: permit, _transfer: Some(Arc::clone(&self.transfers)) }
     }
 
-    /// Reserves enough memory in `claim` to poll a batch of `longest` bytes. If that is not
-    /// available at once, marks the claim as deferred.
+    /// Reserves enough memory to poll a batch of `longest_batch_bytes`. If that memory is not
+    /// available at once, records in `reservation` how many bytes to wait for.
     pub(crate) fn reserve_for_poll(&self, claim: &mut PollClaim, longest: usize) {
         let held = std::mem::take(claim).permit;
         if self.is_oversized(longest) {
@@ -132,7 +135,7 @@ impl OversizedBudget {
         }
     }
 
-    /// Waits for the share of a deferred poll. Cancel-safe.
+    /// Waits for the memory that `reserve_for_poll` could not reserve at once. Cancel-safe.
     pub(crate) async fn acquire_deferred(&self, claim: &mut PollClaim, stats: &BudgetStats) {
         if let Some(bytes) = claim.deferred_bytes {
             *claim =
@@ -140,8 +143,8 @@ impl OversizedBudget {
         }
     }
 
-    /// Releases a poll's reservation. An oversized reply keeps the part that it occupies until it
-    /// is sent.
+    /// Releases a poll's reservation. If the reply in `views` is oversized, as many bytes as it
+    /// occupies stay reserved until its last buffer is dropped.
     pub(crate) fn settle(&self, claim: PollClaim, views: &mut [Bytes]) {
         let len = views.iter().map(Bytes::len).sum();
         if self.is_oversized(len)

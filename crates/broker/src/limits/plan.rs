@@ -11,7 +11,7 @@ use crate::Config;
 const PROCESS_OVERHEAD_BYTES: usize = 32 * MIB;
 /// The estimated memory of a shard's stack, queues and tables.
 const SHARD_OVERHEAD_BYTES: usize = 2 * MIB;
-/// The default frame and reply memory grow to this much per shard.
+/// With many shards, the default frame and reply budgets are raised to this many bytes per shard.
 const SHARD_FRAME_BYTES: usize = 64 * MIB;
 const SHARD_REPLY_BYTES: usize = 128 * MIB;
 /// The default poll size shrinks, down to `POLL_BYTES_MIN`, until a shard's reply memory holds this
@@ -26,7 +26,8 @@ pub(crate) struct MemoryPlan {
     limit: usize,
     /// The upper bound on the default frame memory, and also on the default reply memory.
     client_bytes: usize,
-    /// The memory that the engine's defaults are scaled to. They take a little over half of it.
+    /// The memory size that the engine scales its default limits to. With those limits, the engine
+    /// uses a little over half of this size.
     pub(crate) engine_bytes: usize,
     /// The resident memory above which the heap is trimmed.
     pub(crate) trim_above: usize,

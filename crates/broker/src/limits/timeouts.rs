@@ -15,7 +15,8 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a client gets to read its last response during shutdown.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A connection's last snapshot, and the start times of its timeouts.
+/// The progress that a connection had made at the last check, and when each of its timeouts
+/// started.
 pub(super) struct ConnectionTimers {
     snapshot: ActivitySnapshot,
     snapshot_at: Instant,

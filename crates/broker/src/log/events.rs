@@ -104,13 +104,12 @@ impl Events {
         );
     }
 
-    /// A connection limit was reached.
+    /// Logs a connection that was refused because a connection limit was reached.
     pub(crate) fn connection_refused(&self, peer: SocketAddr, why: &dyn Display) {
         log_event!(self, connection_refused, WARN, { %peer, why = %why, },
             "connection refused");
     }
 
-    /// A connection failed while it was being accepted.
     pub(crate) fn connection_lost(&self, error: &dyn Display) {
         log_event!(self, connection_lost, WARN, { error = %error, }, "failed to accept a connection");
     }

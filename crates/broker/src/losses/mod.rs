@@ -13,7 +13,7 @@ use self::service::{LossRow, LossStatus, Reply, Request};
 use crate::Config;
 use crate::backup::{offline, socket};
 
-/// A list of at least this many losses may have been truncated by the engine.
+/// The engine stops listing at this many losses, so a list of this length may be incomplete.
 const TRUNCATED_LIST_LEN: usize = 1000;
 const RETRY_ADVICE: &str = "Run this again once the causes above are resolved";
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -107,7 +107,8 @@ fn run(
         Reply::Listed(rows) => rows,
         other => return Err(loss_error(failure_reason(other))),
     };
-    // Compute the remaining time now, so that the time spent at the prompt does not count.
+    // Compute the remaining time before asking the operator for confirmation, so that the time
+    // spent at the prompt does not count.
     let timeout = timeout.map(|timeout| timeout.saturating_sub(began.elapsed()));
     rows.dedup_by(|one, other| one.text == other.text);
     let is_listed = |id: &String| id == "all" || rows.iter().any(|row| row.id == *id);
@@ -170,7 +171,8 @@ fn accept(
     timeout: Option<Duration>,
     mut send_request: impl FnMut(Request) -> Reply,
 ) -> Result<Vec<Reply>, LossError> {
-    // A broker of an earlier release takes one loss per request.
+    // Rows without `evidence` come from a broker of an earlier release, which accepts only one loss
+    // per request.
     if rows.iter().any(|row| row.evidence.is_none()) {
         return Ok(rows.iter().map(|row| send_request(Request::Accept(row.id.clone()))).collect());
     }

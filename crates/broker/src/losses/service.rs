@@ -19,7 +19,8 @@ pub(crate) enum Request {
     },
     /// Accepts one loss by its id. Earlier releases use this instead of `AcceptEach`.
     Accept(String),
-    /// Accepts several losses, each given by its id and its evidence.
+    /// Accepts several losses, each given by its id and by the fingerprint of the damage from
+    /// [`LossRow::evidence`].
     AcceptEach {
         losses: Vec<(String, Option<String>)>,
         timeout: Option<Duration>,

@@ -22,14 +22,15 @@ use crate::wire::frame::{
 use crate::wire::response::Response;
 use crate::wire::status::Status;
 
-/// The number of pipelined requests that are served before yielding. They might never have to wait,
-/// and would then starve other connections.
+/// The number of requests that a connection serves before it yields. With pipelined requests its
+/// task might never have to wait, and would then starve other connections.
 const REQUESTS_PER_YIELD: u32 = 16;
 
 /// The longest pause between two attempts of a poll that waits for the object store.
 const FETCH_PAUSE_MAX: Duration = Duration::from_millis(250);
 
-/// How long a client of the legacy protocol has to log in and read its refusal.
+/// How long a client of the unsupported legacy protocol gets to send its login and read the error
+/// response.
 const LEGACY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Why a connection ended, other than by a clean close from its client.
@@ -154,8 +155,10 @@ pub(crate) async fn run(
             }
             activity.start_receiving();
             body = memory.fill(async |buffer| socket.receive_exact(buffer).await).await?;
-            // A poll must not hold oversized memory, because it may have to wait for that same
-            // budget. Beyond its first bytes, such a body is only padding.
+            // A poll must not hold a reservation from the budget for oversized batches, because it
+            // may wait for that same budget for its reply, and would deadlock. A poll request is
+            // short and the rest of such a long body is only padding, so keep a copy of its start
+            // and release the reservation.
             if reserved.is_some()
                 && let Ok(request) = &mut request
                 && request.is_poll()
@@ -193,8 +196,8 @@ pub(crate) async fn run(
     }
 }
 
-/// Converts `error`. If a client of the legacy protocol caused it, that client is first sent a
-/// refusal.
+/// Converts `error` to a [`ConnectionError`]. If its cause is a client of the unsupported legacy
+/// protocol, that client is first sent an error response.
 async fn refuse_if_legacy(
     server: &ShardServer,
     socket: &mut Socket,
@@ -254,7 +257,8 @@ async fn handle_with_reply_memory(
                 .await;
             continue;
         }
-        // Release the claim, because a retried poll may have been refused before it used its share.
+        // Release any memory that is still reserved for an oversized batch. A poll that waited for
+        // that memory may have been refused on its retry, before using it.
         session.poll_claim = PollClaim::default();
         let is_busy = response.has_status(Status::NOT_ACCEPTED) && server.shared.is_serving();
         if !(is_busy && server.shared.is_tiered) || server.shared.is_stopping() {

@@ -25,7 +25,7 @@ use crate::session::Session;
 /// too.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// The interval between checks for silent group members.
+/// The interval between checks for consumer group members that have stopped sending requests.
 const MEMBER_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Spawns the task that accepts and serves connections until the broker stops.
@@ -125,7 +125,6 @@ pub(crate) fn spawn_member_expiry_task(server: &Rc<ShardServer>) {
     });
 }
 
-/// Begins to serve a connection.
 fn serve(server: &Rc<ShardServer>, accepted: OwnedFd) {
     let counters = server.counters();
     counters.accepted.add(1);

@@ -1,13 +1,14 @@
 //! Migrates a connection to the shard that owns the partition which it keeps using.
 //!
 //! The kernel assigns connections to shards at random. A request for another shard's partition
-//! costs two wake-ups, and its bytes move between the CPUs' caches. After [`STREAK_LEN`]
-//! consecutive requests for one such partition, the connection therefore migrates between two
-//! frames, with its login and its unread input. The client notices nothing.
+//! costs two wake-ups, and its bytes move between the CPUs' caches. After
+//! [`REQUESTS_BEFORE_MIGRATION`] consecutive requests for one such partition, the connection
+//! therefore migrates between two frames, with its login and its unread input. The client notices
+//! nothing.
 //!
 //! The socket I/O of a busy partition must still be spread over all shards. Each partition
-//! therefore has [`SLOTS_PER_PARTITION`] slots for migrated connections, and a connection with
-//! longer requests takes more of them.
+//! therefore has a quota of [`MIGRATION_QUOTA_PER_PARTITION`] units for migrated connections, and a
+//! connection with larger requests uses more of it.
 
 use std::collections::HashMap;
 use std::io;
@@ -25,10 +26,11 @@ use crate::sync::lock;
 /// to amortise the few system calls that a migration costs.
 const STREAK_LEN: u32 = 64;
 
-/// A connection takes one slot per this many bytes of its largest request plus reply.
+/// A connection uses one unit of a partition's migration quota per this many bytes of its largest
+/// request plus reply.
 const SLOT_BYTES: usize = 64 << 10;
 
-/// The number of slots per partition. They limit how many connections migrate to its shard.
+/// Limits how many connections may migrate for one partition. Each uses at least one unit.
 const SLOTS_PER_PARTITION: usize = 4;
 
 /// Tracks which partition a connection keeps using.
@@ -38,10 +40,11 @@ pub(crate) struct Affinity {
     current_partition: Option<PartitionId>,
     /// The partition of the latest consecutive requests, and their count.
     streak: Option<(PartitionId, u32)>,
-    /// The slots that the largest request of that streak needs.
+    /// The migration quota that the connection would use, based on the largest of
+    /// `consecutive_requests`.
     slots: usize,
-    /// The slots of the partition that the connection migrated for. They are held until it
-    /// completes a streak for another partition.
+    /// The quota reserved from the partition that the connection last migrated for. It is released
+    /// after [`REQUESTS_BEFORE_MIGRATION`] consecutive requests for another partition.
     held_slots: Option<SlotReservation>,
 }
 
@@ -51,9 +54,9 @@ impl Affinity {
         self.current_partition = Some(partition);
     }
 
-    /// Records a request and its reply of `bytes` in total, and returns the partition if that
-    /// completes a streak. Requests without a partition, such as heartbeats, neither count nor
-    /// interrupt a streak.
+    /// Records a request and its reply of `bytes` in total. Returns the partition after every
+    /// [`REQUESTS_BEFORE_MIGRATION`] consecutive requests for it. Requests without a partition,
+    /// such as heartbeats, neither count nor reset the count.
     pub(crate) fn record_response(&mut self, bytes: usize) -> Option<PartitionId> {
         let requested = self.current_partition.take()?;
         let before = self.streak.take().filter(|(partition, _)| *partition == requested);
@@ -69,7 +72,8 @@ impl Affinity {
         (count == STREAK_LEN).then_some(requested)
     }
 
-    /// Takes slots of `partition` for the completed streak. Returns false if too few are free.
+    /// Reserves the part of `partition`'s migration quota that this connection needs. Returns false
+    /// if too little is left.
     pub(crate) fn try_take_slots(
         &mut self,
         partition: PartitionId,
@@ -81,11 +85,13 @@ impl Affinity {
     }
 }
 
-/// The slots in use per partition. There are no more entries than connections.
+/// The units of each partition's migration quota that are in use. Unused entries are removed, so
+/// there are no more entries than connections.
 #[derive(Default)]
 pub(crate) struct MigratedConnections(Mutex<HashMap<PartitionId, usize>>);
 
-/// The migration slots that one connection holds. They are released when this is dropped.
+/// The part of a partition's migration quota that one connection uses. It is released when this is
+/// dropped.
 struct SlotReservation {
     registry: Arc<MigratedConnections>,
     partition: PartitionId,
@@ -169,8 +175,8 @@ mod tests {
     const SECOND_PARTITION: PartitionId = PartitionId::new(0, 0, 2);
     const MIGRATABLE_BYTES_MAX: usize = SLOTS_PER_PARTITION * SLOT_BYTES;
 
-    /// Makes `count` requests, each followed by a heartbeat, and returns the number of completed
-    /// streaks.
+    /// Makes `count` requests, each followed by a heartbeat, and returns how many of them would
+    /// trigger a migration.
     fn count_streaks(
         affinity: &mut Affinity,
         partition: PartitionId,

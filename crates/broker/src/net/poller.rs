@@ -23,7 +23,8 @@ use rustix::io::Errno;
 /// The limit on events per `epoll_wait` call.
 const EVENTS_MAX: usize = 256;
 
-/// The limit on consecutive polls without entering the reactor, which delivers disk completions.
+/// The limit on consecutive `epoll_wait` calls before the task waits in the shard's reactor. The
+/// reactor must run regularly, because it delivers disk completions.
 const CONSECUTIVE_POLLS_MAX: u32 = 8;
 
 /// The epoll set of one shard. It is local to the shard's thread.
@@ -132,8 +133,8 @@ impl SocketPoller {
     async fn wait(&self, shard: &ShardContext) {
         match shard.readable(self.epoll.as_fd()) {
             Ok(readable) => readable.await,
-            // No descriptor is available for the wait. Sleep instead, until closing connections
-            // free one.
+            // Waiting in the reactor needs a file descriptor, and none is available. Poll at short
+            // intervals instead, until a closing connection frees one.
             Err(_) => shard.sleep(std::time::Duration::from_millis(1)).await,
         }
     }

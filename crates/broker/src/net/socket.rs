@@ -94,8 +94,9 @@ impl Socket {
                 return if has_begun { Err(closed()) } else { Ok(false) };
             }
             has_begun = true;
-            // Only the server's first flight needs a signature. The later steps are cheap, and must
-            // not queue for the signatures of other handshakes.
+            // Only the server's first response in a handshake needs an expensive signature, so only
+            // that step takes a permit. The later steps are cheap, and must not wait for the
+            // signatures of other handshakes.
             tcp.activity.set_queued(true);
             let permit = if has_responded { None } else { Some(permits.acquire(1).await) };
             tcp.activity.set_queued(false);
@@ -106,7 +107,7 @@ impl Socket {
             yield_now().await;
             drop(permit);
             has_responded |= tls.has_output();
-            // After a failure this sends the alert.
+            // Flush even if the handshake has failed, so that the client receives the TLS alert.
             let flushed = flush(tcp, tls).await;
             advanced.and(flushed)?;
         }
@@ -159,7 +160,8 @@ impl Socket {
         &mut self,
         is_unauthenticated: bool,
     ) -> io::Result<Option<Bytes>> {
-        // Bytes that arrived with the previous frame mean that this frame has already begun.
+        // If bytes of this frame arrived together with the previous frame, record them, so that the
+        // connection counts as receiving a frame rather than as idle.
         self.tcp.activity.record_received(self.received.len());
         while self.received.len() < HEADER_LEN {
             if self.receive().await? == 0 {
@@ -303,8 +305,8 @@ async fn decrypt(
         }
         let buffer = tls.buffer(remaining.unwrap_or(1));
         match std::mem::take(&mut is_idle) {
-            // Between frames, wait here so that the receive does not request a TCP quick ACK, which
-            // only helps within a frame.
+            // Between frames, wait for data here. If the receive call below had to wait, it would
+            // set `TCP_QUICKACK`, which helps only in the middle of a frame.
             true => tcp.readable().await,
             // Yield, so that a stream of empty TLS records cannot monopolise the shard.
             false => yield_now().await,

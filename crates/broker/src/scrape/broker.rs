@@ -136,7 +136,7 @@ fn put_shard(families: &MetricFamilies, number: usize, counters: &ShardCounters)
         each(CONNECTIONS_CLOSED, "why", why, count);
     }
     for &(operation, name) in Operation::ALL {
-        // Non-replicated requests are counted per query code below.
+        // Queries all share the operation `NonReplicated`, and are reported separately below.
         if operation != Operation::NonReplicated {
             each(REQUESTS, "command", name, &counters.operations.0[usize::from(operation as u8)]);
         }

@@ -26,10 +26,10 @@ const RETENTION_HELD_BYTES: Metric = (
     "Bytes that retention would delete if consumers had read them.",
 );
 
-/// The limit on the series of `LAG` per shard.
 const SERIES_MAX: usize = 1024;
 
-/// By stream and topic, the id and the total lag of each group.
+/// Maps `(stream id, topic id)` to the `(group id, total lag in messages)` of each of the topic's
+/// groups.
 type GroupLagTotals = HashMap<(u32, u32), Vec<(u32, u64)>>;
 
 pub(super) fn put(families: &MetricFamilies, catalog: &Catalog, stats: &EngineStats) {

@@ -188,7 +188,7 @@ fn read_path(mut socket: &TcpStream, end: Instant) -> io::Result<Result<String, 
 
 /// The path of a GET request without its query, or `None` while `head` is incomplete.
 fn parse(head: &[u8]) -> Result<Option<&str>, &'static str> {
-    // A header takes at least three bytes, so only `REQUEST_MAX` limits their number.
+    // A header takes at least three bytes, so this is enough space for all headers in `head`.
     let mut headers = vec![httparse::EMPTY_HEADER; head.len() / 3];
     let mut request = httparse::Request::new(&mut headers);
     if request.parse(head).map_err(|_| BAD_REQUEST)?.is_partial() {

@@ -9,9 +9,9 @@
 //! | `topics` | each topic's size and traffic |
 //! | `traffic` | per-shard counts of each topic's messages |
 //! | `recorder` | the engine's metrics |
-//! | `text`, `histogram` | rendering |
-//! | `options` | the option catalog as JSON |
-//! | `http` | serves the metrics, the probes and the options |
+//! | `metric_families`, `histogram` | rendering |
+//! | `options_endpoint` | the supported topic, stream and user options, as JSON |
+//! | `http` | serves the metrics, the health probes and the options |
 
 mod broker;
 mod cluster;

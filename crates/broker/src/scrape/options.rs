@@ -1,10 +1,10 @@
-//! `GET /options/SCOPE`: the options that DESCRIBE_OPTIONS returns to a client of an unknown SDK,
-//! as JSON.
+//! `GET /options/SCOPE`: lists the supported options of a topic, stream or user as JSON. The list
+//! equals the reply to DESCRIBE_OPTIONS for a client whose SDK the broker does not recognise.
 
 use corelog::streams::{OptionDescription, OptionKeys, OptionScope};
 use serde_json::{Value, json};
 
-/// The position of the data in an encoded value, after its kind and its length.
+/// An encoded option value starts with its kind and its length, which take this many bytes.
 const VALUE_DATA_POSITION: usize = 5;
 
 /// Returns the options of `scope` as JSON, or `None` for an unknown scope.

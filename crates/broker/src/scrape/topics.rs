@@ -1,7 +1,8 @@
 //! The size and the traffic of each topic, in a bounded number of series.
 //!
-//! The largest topics have their own size series, and the busiest their own traffic series. All others
-//! share the series `other`. A count stays in the series that it was first added to.
+//! The largest topics have their own size series, and the busiest their own traffic series. All
+//! others share the series `other`. When a topic gains or loses its own series, the traffic that
+//! was already counted is not moved, so no counter decreases.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -62,7 +63,8 @@ const AGGREGATED: Metric = (
     "Topics whose size or traffic is counted under topic=\"other\".",
 );
 
-/// Past traffic loses half of its weight in this time.
+/// Topics are ranked by their traffic with exponential decay: past bytes count half after this
+/// time.
 const HALF_LIFE: Duration = Duration::from_secs(300);
 const OTHER_LABELS: [(&str, &str); 2] = [("stream", "other"), ("topic", "other")];
 
@@ -241,8 +243,8 @@ impl TopicMetrics {
     }
 }
 
-/// Gives the `max` heaviest topics their own series. The weight of an already listed topic counts
-/// double, so that similar topics do not keep swapping.
+/// Gives the `max` topics with the highest scores their own series. The score of a topic that
+/// already has its own series counts double, so that similar topics do not keep swapping.
 fn select_heaviest<'a>(ranks: impl Iterator<Item = &'a mut Rank>, max: usize) {
     let mut ranks = Vec::from_iter(ranks);
     ranks.sort_by_key(|rank| match rank.is_listed {
@@ -263,8 +265,9 @@ mod tests {
         let keys = [0, 1].map(|topic| TopicKey { stream: 0, topic, created_us: 1 });
         let (mut all, mut now) = (TopicMetrics::default(), Instant::now());
         all.topics.extend(keys.map(|key| (key, TopicState::default())));
-        // The columns are: half-lives since the last scrape, each topic's new bytes, the expected
-        // listed topic, and the expected counters of both topics and `other`.
+        // The columns are: half-lives since the last scrape, each topic's new bytes, the topic that
+        // is expected to have its own series, and the expected counters of both topics and of the
+        // aggregate series.
         for (half_lives, bytes, listed, counters) in [
             (0, [100, 50], 0, [100, 0, 50]),
             (0, [0, 150], 0, [100, 0, 200]),

@@ -48,14 +48,15 @@ impl AddAssign for Traffic {
 /// The traffic that one shard has counted since the last scrape. A scrape holds the lock only to
 /// take the map.
 ///
-/// There is one entry per pair of ids, so deleted topics do not accumulate if metrics are never
-/// scraped.
+/// The key is `(stream id, topic id)`, so a topic replaces the entry of a deleted one whose ids it
+/// reuses. Deleted topics therefore do not accumulate if metrics are never scraped.
 #[derive(Default)]
 pub(crate) struct RecentTraffic(Mutex<BTreeMap<(u32, u32), (TopicKey, Traffic)>>);
 
 impl RecentTraffic {
-    /// Counts a request. If another topic with the same ids has an entry, `exists` returns whether
-    /// the request's topic is the current one.
+    /// Adds a request's traffic to its topic. If the entry for these ids belongs to another topic,
+    /// one of the two was deleted. The entry is then replaced if `exists` reports that the
+    /// request's topic still exists; otherwise the traffic is ignored.
     pub(crate) fn add(&self, key: TopicKey, more: Traffic, exists: impl FnOnce() -> bool) {
         let mut topics = lock(&self.0);
         let entry = topics.entry((key.stream, key.topic)).or_insert((key, Traffic::default()));

@@ -109,7 +109,7 @@ fn relay(node: usize, port: String, isolated: IsolatedNode) -> String {
     address
 }
 
-/// How clients reach the cluster. Only `ProxyWithoutPacing` changes a default of the SDK.
+/// How clients reach the cluster. Only `ProxyWithoutReconnectDelay` changes a default of the SDK.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Route {
     Direct,
@@ -175,8 +175,9 @@ impl FailoverFixture {
             kind.send_once(&client).await.unwrap();
             fixture.clients.push(client);
         }
-        // Wait 5 s to get the worst case. The SDK then reconnects to the same node first, and its
-        // heartbeat is due and causes a second reconnection.
+        // Wait 5 s before the test makes the leader fail, which causes the longest outage: after
+        // that time the SDK first tries to reconnect to the same node, and the SDK's heartbeat is
+        // due, which causes a second reconnection.
         sleep(Duration::from_secs(5)).await;
         fixture
     }

@@ -18,7 +18,7 @@ pub const SERVE: &str = "--serve";
 const SIZE: usize = 48;
 const OPERATION: usize = 176;
 const CODE: usize = 196;
-/// The operations of a send and of a query, and the query code of a poll.
+/// The values of those header fields that identify a send request and a poll request.
 const SEND: u8 = 160;
 const QUERY: u8 = 2;
 const POLL: u32 = 100;

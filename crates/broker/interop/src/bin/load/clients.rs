@@ -26,7 +26,7 @@ struct Client {
     topic: Identifier,
     /// The batch that the client sends.
     messages: Vec<IggyMessage>,
-    /// The next offset to poll. It wraps around to `begin` when it reaches `end`.
+    /// Wraps around to `poll_start_offset` when it reaches `poll_end_offset`.
     next: u64,
     begin: u64,
     end: u64,
@@ -167,7 +167,7 @@ pub async fn measure_no_op(shape: &Shape, args: &Args) -> Measurement {
 }
 
 /// Creates clients that each have a topic. For a polling workload, the topics are filled with
-/// `stored` bytes in total, rounded up to whole batches.
+/// `prefill_bytes` in total, rounded up to whole batches.
 async fn clients(endpoint: &Endpoint, shape: Shape, stored: u64) -> Vec<Client> {
     let filled = (0..shape.clients).map(|number| {
         let endpoint = endpoint.clone();

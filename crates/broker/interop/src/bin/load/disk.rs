@@ -14,9 +14,9 @@ use crate::Args;
 use crate::clients::start_broker;
 use crate::shape::{self, PAYLOAD};
 
-/// The default loads. A name is `PRODUCERSxMESSAGES/PARTITIONS`, optionally followed by
-/// `@SENDS_PER_SECOND`, or by `+` to add a durable sender and a cold poller on other topics.
-/// `--shape` accepts any such name.
+/// A workload's name is `PRODUCERSxMESSAGES/PARTITIONS`, optionally followed by `@SENDS_PER_SECOND`
+/// or by `+`. A `+` adds two latency probes on other topics: one makes durable sends, and one polls
+/// uncached data. `--shape` accepts any such name.
 const LOADS: [&str; 9] = [
     "8x1/2@5000",
     "8x1/4@5000",
@@ -29,7 +29,8 @@ const LOADS: [&str; 9] = [
     "8x100/8+",
 ];
 
-/// The number of batches that the cold poller reads, each once. A batch has 100 messages.
+/// The number of batches, of 100 messages each, that are stored for measuring the latency of
+/// uncached polls. Each is read at most once.
 const COLD_BATCHES: u64 = 500;
 const PROBE_EVERY: Duration = Duration::from_millis(10);
 

@@ -6,12 +6,12 @@
 //!
 //! | Module | Purpose |
 //! | --- | --- |
-//! | `shape` | the workloads, and the messages, whose content is derived from their offset |
+//! | `workload` | the workloads, and the messages, whose content is derived from their offset |
 //! | `clients` | the SDK's clients, and the checks of their replies |
-//! | `window` | the warm-up, the measurement window, and the resources that both sides used in it |
+//! | `measurement` | the warm-up, the measurement window, and both sides' resource usage |
 //! | `baseline` | the echo server and the no-op server, each a separate process |
-//! | `storm` | an alternative mode: many logins at once after a restart |
-//! | `disk` | an alternative mode: loads for a disk with few IOPS |
+//! | `login_storm` | an alternative mode: many logins at once after a restart |
+//! | `disk` | an alternative mode: workloads for a disk with few IOPS |
 //! | `report` | medians of the rounds, as a table and as JSON |
 
 mod baseline;

@@ -68,7 +68,8 @@ impl Shape {
     /// Returns the sizes of a request and of its reply on the wire, in bytes.
     pub fn frame_sizes(&self) -> (usize, usize) {
         let batch = HEADER + self.batch as usize * (MESSAGE_HEADER + PAYLOAD);
-        // Names, routing and confirmations add a few dozen bytes.
+        // The small constants approximate the rest of each body, such as the stream and topic
+        // names.
         match self.activity {
             Activity::Send => (HEADER + 40 + batch, HEADER + 24),
             Activity::Poll | Activity::PollTail => (HEADER + 50, HEADER + 16 + batch),
