@@ -195,7 +195,7 @@ mod tests {
             unsafe { slots.bytes_mut(slot) }.fill(slot as u8 + 1);
         }
         for slot in 0..3 {
-            // SAFETY: as above.
+            // SAFETY: this test submits no I/O request, so the kernel does not use the slot.
             let bytes = unsafe { slots.bytes_mut(slot) };
             assert_eq!(bytes.len(), 3 * BLOCK_BYTES);
             assert!(bytes.iter().all(|byte| *byte == slot as u8 + 1));

@@ -1,9 +1,9 @@
 //! The matched baseline: raw I/O plus the work that no log can avoid.
 //!
-//! It spreads its blocks over a file per partition, copies every byte before writing it, and
+//! It spreads its blocks over one file per partition, copies every byte before writing it, and
 //! verifies a checksum over every byte that it reads. Each request is submitted before the next
-//! block is touched, so the device works meanwhile. It uses as little memory as possible, because
-//! cache misses are work that a log can avoid.
+//! block is copied or verified, so that I/O and CPU work overlap. It uses as few buffers as
+//! possible, because more would add CPU cache misses, a cost that a log can avoid.
 
 use std::collections::VecDeque;
 use std::io;
@@ -42,8 +42,8 @@ pub(crate) struct MatchedBaseline {
 
 impl MatchedBaseline {
     /// Sizes the baseline for `bytes` spread over `partitions`, using the raw baseline's block size
-    /// and ring count. There are never more rings than files, since a shard without a partition is
-    /// idle too.
+    /// and ring count. Rings stand for the engine's shards, and files for its partitions. A shard
+    /// without a partition does no work, so there are never more rings than files.
     pub(crate) fn new(bytes: u64, partitions: u32, raw: Shape) -> MatchedBaseline {
         let block = raw.block.min(BLOCK_MAX);
         let blocks = bytes.div_ceil(block as u64).max(1) as usize;
@@ -52,7 +52,7 @@ impl MatchedBaseline {
         MatchedBaseline { files, rings, block, blocks_per_ring: blocks.div_ceil(rings) }
     }
 
-    /// Writes new, preallocated files, and returns MB/s. They are synced after the clock stops.
+    /// Writes new, preallocated files, and returns MB/s. The final sync of the files is not timed.
     pub(crate) fn write(self, ceiling: &Ceiling) -> Result<f64, CeilingError> {
         let rate = self.measure(ceiling, Some(&checksummed_block(self.block)))?;
         for path in self.paths(ceiling) {
@@ -189,7 +189,8 @@ impl MatchedJob<'_> {
         ring.submit(0)
     }
 
-    /// The file and the position of a block.
+    /// Returns the index in `paths` of the file that holds block `number`, and the block's byte
+    /// position in that file.
     fn locate(&self, number: usize) -> (usize, u64) {
         (number % self.paths.len(), (number / self.paths.len() * self.block) as u64)
     }

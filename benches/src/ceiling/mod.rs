@@ -175,14 +175,14 @@ impl Ceiling {
         sequential::mixed(self, bytes, shape)
     }
 
-    /// Returns the sync methods that are known to be durable on this file system. The first needs
-    /// the fewest requests.
+    /// Returns the sync methods that are known to be durable on this file system, starting with the
+    /// one that needs the fewest I/O requests per write.
     pub fn sync_methods(&self) -> &'static [Method] {
         Method::safe_at(&self.dir)
     }
 
-    /// Measures the latency of small synced overwrites, one at a time, with each safe method. Stops
-    /// after `samples` writes per method, or once `budget` has passed.
+    /// Measures the latency of small synced overwrites, one at a time, with each of the
+    /// `sync_methods`. Stops after `samples` writes per method, or once `budget` has passed.
     pub fn synced_once(&self, samples: u32, budget: Duration) -> Result<Synced, CeilingError> {
         synced::measure(self, samples, budget)
     }

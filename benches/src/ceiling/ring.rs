@@ -219,7 +219,7 @@ impl Ring {
         Some(done)
     }
 
-    /// Queues a write, or a read if `write` is `None`.
+    /// Queues a write, or a read if `write_sync` is `None`.
     fn push(&mut self, slot: usize, position: u64, write_sync: Option<WriteSync>) {
         assert!(!self.busy[slot], "slot {slot} already has a request in flight");
         self.busy[slot] = true;
@@ -260,7 +260,8 @@ impl Ring {
             Backend::Threads(threads) => {
                 let buffer = libc::iovec { iov_base: pointer.cast(), iov_len: len };
                 let fd = self.files[target].as_raw_fd();
-                // SAFETY: as above.
+                // SAFETY: the slot is marked busy, so its memory stays mapped and untouched until
+                // the request completes. The file stays open because `Ring` owns it.
                 unsafe { threads.push(BlockingRequest { slot, fd, buffer, position, write_sync }) };
             }
         }

@@ -271,8 +271,8 @@ impl JobRunner<'_> {
         }
     }
 
-    /// Checks that a whole block was transferred and, for a read, that the block has the expected
-    /// position stamp.
+    /// Checks that a whole block was transferred and, for a read, that the block starts with its
+    /// own file position, as it did when it was written.
     fn check_transfer(
         &mut self,
         slot: usize,
@@ -386,7 +386,7 @@ mod tests {
         let shape = Shape { block: 8 * KIB, depth: 3, rings: 2 };
         let (wrote, read) = ceiling.mixed_once(200_000, shape).unwrap();
         assert_eq!((wrote.bytes, read.bytes), (212_992, 212_992));
-        // The files that the mixed phase wrote pass a sequential read.
+        // A sequential read verifies the files that `mixed_once` wrote.
         assert_eq!(ceiling.read_once(200_000, shape).unwrap().bytes, 212_992);
         ceiling.remove_files(2).unwrap();
         assert_eq!(fs::read_dir(dir.ceiling_dir().unwrap()).unwrap().count(), 0);

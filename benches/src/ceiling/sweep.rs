@@ -17,8 +17,8 @@ use crate::size;
 use crate::stats::{mb_per_s, median};
 use crate::units::{format_number, format_time};
 
-/// The maximum number of requests per ring in one measurement. Small blocks need fewer bytes for a
-/// stable result.
+/// The maximum number of requests per ring in one measurement. This many give a stable result, so a
+/// measurement with small blocks may stop before it has transferred the requested total.
 const REQUESTS_MAX: u64 = 16_384;
 
 /// The time limit for the one-at-a-time synced writes of a round.

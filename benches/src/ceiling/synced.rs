@@ -36,8 +36,8 @@ pub enum Method {
 }
 
 impl Method {
-    /// Returns the methods that are known to sync on the file system of `dir`. The first needs the
-    /// fewest requests.
+    /// Returns the methods that are known to be durable on the file system of `dir`, starting with
+    /// the one that needs the fewest I/O requests per write.
     pub(super) fn safe_at(dir: &Path) -> &'static [Method] {
         match SyncMethod::safe_at(dir).contains(&SyncMethod::Dsync) {
             true => &[Method::Dsync, Method::LinkedFdatasync],

@@ -45,7 +45,8 @@ impl BlockingRequest {
         let checked = |result: isize| u32::try_from(result).map_err(|_| io::Error::last_os_error());
         let flags = if write_sync == Some(WriteSync::Dsync) { libc::RWF_DSYNC } else { 0 };
         let call = if write_sync.is_some() { libc::pwritev2 } else { libc::preadv2 };
-        // SAFETY: guaranteed by the caller.
+        // SAFETY: the caller guarantees that `fd` is open, and that the buffer is mapped and not
+        // otherwise in use.
         let result = checked(unsafe { call(fd, &buffer, 1, position.cast_signed(), flags) });
         let synced = (write_sync == Some(WriteSync::LinkedFdatasync)).then(|| match result {
             // SAFETY: the descriptor is open, and no memory is passed.
@@ -75,7 +76,8 @@ impl BlockingIoPool {
         let start = |_| {
             let ((sender, requests), completion_channel) =
                 (channel::<BlockingRequest>(), completion_channel.0.clone());
-            // SAFETY: by the contract of `push`.
+            // SAFETY: every request comes from `push`, whose caller keeps the file open and the
+            // buffer valid until the request completes.
             let serve =
                 move || requests.iter().for_each(|it| unsafe { it.perform(&completion_channel) });
             thread::Builder::new().name("baseline-io".to_owned()).spawn(serve).map(|_| sender)
@@ -107,7 +109,8 @@ impl BlockingIoPool {
                 Some(thread) => {
                     self.request_senders[thread].send(request).expect("the thread is running")
                 }
-                // SAFETY: by the contract of `push`.
+                // SAFETY: the caller of `push` keeps the file open and the buffer valid until the
+                // request completes.
                 None => unsafe { request.perform(&self.completion_channel.0) },
             }
         }

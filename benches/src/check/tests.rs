@@ -100,7 +100,8 @@ fn a_trimmed_log_passes_whichever_batch_it_starts_with() {
     checker.check_log_end(&[2, 1]).unwrap();
     let mut checker = Checker::with_unknown_start(&content, ROUND, PARTITION, 2).allowing_gaps();
     checker.feed(&log[..batch]).unwrap();
-    // Retention cannot explain a skipped sequence number if the offsets have no gap.
+    // Deletion by retention would leave a gap in the offsets. A skipped sequence number without
+    // such a gap is therefore an error.
     let early = stored_batch(&content, 0, 2, 2);
     assert!(matches!(checker.feed(&early).unwrap_err().kind, MismatchKind::OutOfOrder { .. }));
     // An empty log is valid only if nothing was appended.
@@ -117,7 +118,8 @@ fn after_a_crash_extra_batches_are_allowed_but_lost_ones_are_not() {
     assert_eq!(checker.check_log_end_after_crash(&[2, 0]), Ok(()));
     let lost = checker.check_log_end_after_crash(&[2, 2]).unwrap_err();
     assert_eq!(lost.kind, MismatchKind::LostBatch { producer: 1, acked: 2, found: 1 });
-    // The next process continues after the recovered batches.
+    // After a restart, appends continue at the offset and the sequence numbers that follow the
+    // recovered batches.
     let (offset, sequences) = (checker.next_offset(), checker.sequences());
     let mut resumed = Checker::starting_at(&content, ROUND, PARTITION, offset, &sequences);
     resumed.feed(&stored_batch(&content, 1, 1, 6)).unwrap();

@@ -19,8 +19,8 @@ use crate::place::Place;
 use crate::report::{html, with_summaries};
 use crate::run_error::RunError;
 
-/// The exit status when a `--fail-if` condition holds, `moved` finds a regression, or `doctor`
-/// finds the machine unsuitable.
+/// The exit status when a `--fail-if` condition holds, `corelog-bench moved` finds a regression in
+/// the microbenchmarks, or `corelog-bench doctor` finds the machine unsuitable.
 const EXIT_CHECK_FAILED: u8 = 1;
 
 pub(crate) fn compare(args: &CompareArgs) -> Result<ExitCode, Box<dyn Error>> {
@@ -74,7 +74,7 @@ fn validate_run_result(path: &Path, json: Value) -> Result<Value, String> {
     }
 }
 
-/// Runs the `moved` command, which compares micro-benchmark results.
+/// Runs `corelog-bench moved`, which compares microbenchmark results.
 pub(crate) fn moved(args: &MovedArgs, given: &GivenOptions) -> Result<ExitCode, Box<dyn Error>> {
     let read = |files: &FileList| -> Result<Vec<Value>, String> {
         let paths = json_files(files)?;
@@ -136,7 +136,7 @@ pub(crate) fn doctor(args: &DoctorArgs) -> Result<ExitCode, Box<dyn Error>> {
     Ok(if diagnosis.is_suitable() { ExitCode::SUCCESS } else { ExitCode::from(EXIT_CHECK_FAILED) })
 }
 
-/// Runs the `report` command, which renders a JSON result as an HTML page.
+/// Runs `corelog-bench report`, which renders a JSON result as an HTML page.
 pub(crate) fn report(args: &ReportArgs) -> Result<ExitCode, Box<dyn Error>> {
     let page = match parse_json(&args.result)? {
         Value::Array(points) => {

@@ -126,7 +126,8 @@ fn stdout_is_device() -> bool {
     fstat(io::stdout()).is_ok_and(|stat| FileType::from_raw_mode(stat.st_mode).is_char_device())
 }
 
-/// Writes a notice to standard error. Unlike `eprintln!`, it does not panic after a hangup.
+/// Writes a notice to standard error. Unlike `eprintln!`, it does not panic if the terminal has
+/// been closed.
 pub(crate) fn notify(message: impl Display) {
     let _ = io::stderr().write_all(wrap(&format!("corelog-bench: {message}")).as_bytes());
 }

@@ -100,7 +100,8 @@ pub(crate) struct GateResult {
     pub(crate) expression: String,
     pub(crate) key: String,
     pub(crate) holds: bool,
-    /// Whether the condition does not hold, although the confidence interval does not rule it out.
+    /// Whether the measurements are too noisy to decide: `holds` is false, but the confidence
+    /// interval includes changes that would meet the condition.
     pub(crate) inconclusive: bool,
     /// A human-readable explanation.
     pub(crate) why: String,
@@ -155,8 +156,9 @@ impl Gate {
     fn matches_key(&self, key: &str) -> bool {
         let short = key.replace(".latency_us.", ".");
         let ends = |key: &str| key == self.key || key.ends_with(&format!(".{}", self.key));
-        // Older results lack the metrics that include the final sync, so those match only if the
-        // condition names them explicitly.
+        // Older result files lack the metrics whose timing includes the final sync, and a missing
+        // metric is an error. A short key such as `mb_per_s` therefore does not match those
+        // metrics: the condition must name them explicitly.
         (ends(key) || ends(&short))
             && FINAL_SYNC_KEY_PARTS.iter().all(|part| key.contains(part) == self.key.contains(part))
     }
@@ -192,7 +194,8 @@ impl Gate {
             ))
         })?;
         let is_beyond = self.operator.holds(change, self.limit);
-        // A change counts as noise if its interval includes zero change.
+        // A change counts as noise if the confidence interval of the ratio includes 1, which means
+        // no change.
         let is_noise = row.interval.is_some_and(|(low, high)| low <= 1.0 && 1.0 <= high);
         let holds = is_beyond && !is_noise;
         let reaches_limit = |ratio: f64| {

@@ -8,7 +8,8 @@ use crate::stats::{fraction_of_baseline, median};
 /// The relative difference up to which two values count as equal apart from rounding.
 const ROUNDING_TOLERANCE: f64 = 1e-6;
 
-/// The key of a metric that includes the final sync contains one of these strings.
+/// If a metric's timing includes the sync at the end of the append phase, its key contains one of
+/// these strings.
 pub(super) const FINAL_SYNC_KEY_PARTS: [&str; 2] = ["with_sync", "equal_syncs"];
 
 /// A metric to compare.
@@ -24,13 +25,14 @@ pub(super) struct Metric {
 /// How a metric's sample is read from a round, and how the run's value relates to the samples.
 #[derive(Debug, Clone)]
 enum SampleSource {
-    /// The sample is this key of the round. The run's value is the median of the samples.
+    /// Each round's sample is stored under this JSON key. The run's value is the median of the
+    /// samples.
     Median(&'static str),
     /// The sample is this latency percentile of the round. The run's percentile covers all rounds,
     /// so it is between the lowest and the highest sample.
     Percentile(&'static str),
-    /// The sample is this key of the round. The run's value is a quotient of totals over all
-    /// rounds.
+    /// Each round's sample is stored under this JSON key. The run's value divides one total over
+    /// all rounds by another, such as CPU time by bytes.
     Total(&'static str),
     /// The sample is the engine's value divided by the raw I/O baseline.
     Ratio,
@@ -45,7 +47,8 @@ enum SampleSource {
 pub(super) struct MetricSamples {
     pub(super) value: Option<f64>,
     pub(super) samples: Vec<f64>,
-    /// Whether the value cannot have been computed from the samples.
+    /// Whether a run's stored value cannot have been computed from its per-round samples, as in an
+    /// edited file.
     pub(super) is_inconsistent: bool,
 }
 

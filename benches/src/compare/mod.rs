@@ -1,9 +1,9 @@
 //! The `compare` command: separates real changes between two results from noise.
 //!
 //! The samples are the rounds of the runs, or whole runs if each side has at least four. Two runs
-//! have no rounds in common, so the samples are unpaired; `stats::shift` describes how the interval
-//! is computed. A metric that is inconsistent with its samples, as in an edited file, is compared
-//! without them.
+//! have no rounds in common, so the samples are unpaired; `estimate_ratio` computes the confidence
+//! interval. If a metric's stored value contradicts its samples, as in an edited file, only the
+//! values are compared, without an interval.
 
 mod environment;
 mod gate;
@@ -72,8 +72,8 @@ impl Verdict {
         }
     }
 
-    /// Returns the label for JSON. The schema has no `Noisy` verdict, so it is written as "not
-    /// known", and the separate key `noisy` marks it.
+    /// Returns the label for JSON. The schema has no label for `TooNoisy`, so that verdict is
+    /// written as "not known", and the separate key `noisy` marks it.
     fn json_label(self) -> &'static str {
         if self == Verdict::Noisy { Verdict::NotKnown.label() } else { self.label() }
     }
@@ -85,10 +85,11 @@ pub(crate) struct MetricRow {
     /// The metric's path in the JSON result, which is also its name for `--fail-if`, such as
     /// `append.mb_per_s`.
     pub(crate) key: String,
-    /// The value on side A, or `None` if it was not measured.
+    /// The value on side A, the first of the two compared results, or `None` if it was not
+    /// measured.
     pub(crate) a: Option<f64>,
     pub(crate) b: Option<f64>,
-    /// The confidence interval of `b / a`.
+    /// The confidence interval of `new_value / old_value`.
     pub(crate) interval: Option<(f64, f64)>,
     pub(crate) verdict: Verdict,
 }
@@ -103,13 +104,13 @@ impl MetricRow {
         }
     }
 
-    /// Returns `b / a`.
+    /// Returns `new_value / old_value`, or `None` if a value is missing or the ratio is not finite.
     pub(crate) fn ratio(&self) -> Option<f64> {
         let ratio = self.b? / self.a?;
         ratio.is_finite().then_some(ratio)
     }
 
-    /// Returns the change from `a` to `b` in percent.
+    /// Returns the change from the old value to the new value, in percent.
     pub(crate) fn change_percent(&self) -> Option<f64> {
         Some((self.ratio()? - 1.0) * 100.0)
     }

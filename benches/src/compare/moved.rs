@@ -1,5 +1,5 @@
-//! The `moved` command: reports which rows of the benchmarks in `benches/micro` changed between two
-//! results.
+//! Implements `corelog-bench moved`, which reports the rows of the microbenchmarks in
+//! `benches/micro` that changed between two results.
 //!
 //! A row has one sample per round. If the row has a baseline, the sample is the ratio of engine to
 //! baseline, which cancels out drift in the disk's speed. Otherwise it is the engine's value. The
@@ -20,21 +20,21 @@ use crate::stats::{median, widen_to_include};
 /// The samples by row name. A name consists of the benchmark, table, case, allocator and runtime.
 type SamplesByRow = BTreeMap<String, RowSamples>;
 
-/// The samples of one row on one side.
+/// The samples of one table row in one of the two compared results.
 #[derive(Debug, Clone)]
 struct RowSamples {
     samples: Vec<f64>,
     lower_is_better: bool,
 }
 
-/// The comparison of one row, which may be missing on one side.
+/// The comparison of one table row, which may be missing from either result.
 #[derive(Debug, Clone, PartialEq)]
 struct MicroRow {
     name: String,
-    /// The median of the samples of each side, or `None` if that side has none.
+    /// The median of the row's samples in the old result, or `None` if it has none.
     a: Option<f64>,
     b: Option<f64>,
-    /// The estimated ratio of `b` to `a`. `interval` is its confidence interval.
+    /// The ratio of the new value to the old value, estimated from their samples.
     change: Option<f64>,
     interval: Option<(f64, f64)>,
     verdict: Verdict,
@@ -296,7 +296,7 @@ mod tests {
         );
         let (worse, text) = compare_and_print(&old, &micro_result("1 KB", "MB/s", 1100.0, true));
         assert!(!worse && text.starts_with("better  append: t: 1 KB (own, ring)"), "{text}");
-        // The change is statistically significant, but below the minimum.
+        // This 2 % change is statistically significant, but changes below 3 % are ignored.
         let (worse, text) = compare_and_print(&old, &micro_result("1 KB", "MB/s", 980.0, true));
         assert!(!worse && text.contains("1 unchanged"), "{text}");
     }

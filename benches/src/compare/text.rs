@@ -65,8 +65,9 @@ impl Comparison {
         Ok(())
     }
 
-    /// Whether to print `row`. A phase's `ratio` row is hidden if the phase has a `share` row,
-    /// unless a condition refers to the ratio.
+    /// Whether to print `row`. A phase's `ratio` row and its `share` row both compare the engine
+    /// with the raw I/O baseline. If both exist, the `ratio` row is hidden, unless a `--fail-if`
+    /// condition refers to it.
     fn is_row_shown(&self, row: &MetricRow, gates: &[GateResult]) -> bool {
         let Some(phase) = row.key.strip_prefix("ratio.") else { return true };
         let share = share_key(phase.trim_end_matches("_p50"));

@@ -17,8 +17,9 @@ use corelog_io::sim::Rng;
 pub use self::outbox::Outbox;
 use self::template::Template;
 
-/// The number of templates if all batches have the same size. Frames shift relative to the file's
-/// blocks from batch to batch, so a misplaced block is detected even if the template is the same.
+/// The number of templates if all batches have the same size. A few are enough: batches start at
+/// varying positions within a disk block, so even batches from the same template give blocks with
+/// different bytes, and a misplaced block is detected.
 const FIXED_SIZE_TEMPLATES: usize = 4;
 
 /// The number of templates if sizes are random: enough for their mean size to be near the range's

@@ -19,7 +19,7 @@ pub struct Outbox<'a> {
 }
 
 impl<'a> Outbox<'a> {
-    /// Creates an outbox without buffers.
+    /// Creates an empty buffer pool.
     pub fn new(content: &'a Content) -> Outbox<'a> {
         Outbox { content, issued_batches: vec![VecDeque::new(); content.templates.len()] }
     }

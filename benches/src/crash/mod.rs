@@ -2,10 +2,10 @@
 //! survive.
 //!
 //! The child (`child`) reports the acknowledged batches on its standard output. This process kills
-//! it (`writer_process`), reopens the data directory and verifies every byte (`check`). Contents
-//! are generated from the seed, so the child need not report them. A kill loses data in memory, but
-//! not data already passed to the device, so this tests the `written` guarantee. `corelog-powercut`
-//! tests power cuts.
+//! it (`writer_process`), reopens the data directory and verifies every byte (`verification`).
+//! Contents are generated from the seed, so the child need not report them. A kill loses data in
+//! memory, but not data already passed to the device, so this tests the guarantee of
+//! `Ack::Written`. `corelog-powercut` tests power cuts.
 
 mod check;
 mod child;
@@ -107,7 +107,8 @@ pub(crate) fn run(
             found => sent = found?,
         }
     }
-    // After an interruption, the files hold batches that `sent` does not count.
+    // Save the batch counts for a later `corelog-bench verify` only after a complete test. After an
+    // interruption, the files hold batches that `sent` does not count.
     if work_dir.keeps() && outcome.end_reason == RunEndReason::Complete {
         let (seed, sizes) = (settings.seed, settings.sizes.clone());
         KeptRoundRecord { round: 0, seed, sizes, has_retention: false, sent }.save(work_dir)?;

@@ -13,7 +13,8 @@ const MEMLOCK_MIN: u64 = 512 * 1024;
 const MEMLOCK_RECOMMENDED: u64 = 8 << 20;
 /// An open-file limit at which thousands of partitions still work at full speed.
 const OPEN_FILES_RECOMMENDED: u64 = 4096;
-/// Free space for the catalog and one partition's largest allocation step.
+/// Enough free space for the catalog, and for the largest amount that one partition preallocates at
+/// a time.
 const SPACE_MIN: u64 = 64 << 20;
 /// Free space for two segments of the default size, so that retention can delete one.
 const SPACE_RECOMMENDED: u64 = 2 << 30;

@@ -181,7 +181,8 @@ fn each_fault_is_reported_only_by_its_own_check() {
         assert_eq!(found.status, status, "case {number}: {found:?}");
         assert!(found.advice.as_ref().unwrap().contains(advice), "case {number}: {found:?}");
         for other in results.values().filter(|other| other.name != name) {
-            // Other checks may become unknown if the fault prevents the trial from running.
+            // Other checks may become unknown if the fault prevents the test I/O that they
+            // evaluate.
             let may = [CheckStatus::Pass, CheckStatus::Unknown].contains(&other.status);
             assert!(may, "case {number}: {other:?}");
         }

@@ -16,7 +16,7 @@ use crate::engine_adapter::{
 use crate::interrupt::Interrupt;
 use crate::usage::JournalUse;
 
-/// The stream that holds both topics.
+/// The stream that holds the benchmark's two topics.
 const STREAM: u32 = 0;
 
 /// The maximum number of partitions that one catalog request creates.
@@ -169,7 +169,8 @@ fn engine_limits(requirements: &EngineRequirements) -> Limits {
         mailbox_requests: mailbox_requests.max(requirements.appends_in_flight),
         appends_in_flight: appends_in_flight.max(requirements.appends_in_flight),
         append_bytes_in_flight: append_bytes_in_flight.max(requirements.bytes_in_flight),
-        // Consumers that run during the appends have a waiting poll on every partition.
+        // Consumers that run during the appends keep a long poll open on every partition.
+        // `requirements.appends_in_flight` includes these polls.
         polls_in_flight: polls_in_flight.max(requirements.appends_in_flight),
         poll_bytes: poll_bytes.max(requirements.poll_bytes),
         client_requests_in_flight: client_requests_in_flight.max(requirements.appends_in_flight),
@@ -204,7 +205,8 @@ impl Engine for CorelogEngine {
             Topic::Written => self.ack,
             Topic::Durable => corelog::Ack::Durable,
         };
-        // The call itself fixes the batch's order. The future only waits for the acknowledgement.
+        // The batch's order in the partition is determined when `append` is called, so call it
+        // outside the future. The future only waits for the acknowledgement.
         let call = retry_while_busy(
             || self.client.append(partition_id(topic, partition), batch.clone(), ack),
             |call| matches!(call.refusal(), Some(AppendError::Busy)),

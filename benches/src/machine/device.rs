@@ -62,8 +62,9 @@ fn stat_device(path: &str) -> Option<(u32, u32)> {
     Some((rustix::fs::major(number), rustix::fs::minor(number)))
 }
 
-/// Returns the sysfs directory of device `number`. For a partition, returns that of its disk, which
-/// has the queue and counters.
+/// Returns the sysfs directory of the device with this major and minor `number`. For a disk
+/// partition, returns the directory of the whole disk, which holds the queue settings and I/O
+/// counters.
 fn whole_disk_dir(number: (u32, u32)) -> Option<PathBuf> {
     let own = fs::canonicalize(format!("/sys/dev/block/{}:{}", number.0, number.1)).ok()?;
     let is_partition = own.join("partition").exists();

@@ -16,7 +16,8 @@ pub(crate) struct Load {
     /// The utilisation, from 0 to 1, of the CPUs that this process may run on. It includes steal
     /// time.
     pub(crate) cpu_utilisation: f64,
-    /// The one-minute load average, for information only: it covers the past and other CPUs.
+    /// The one-minute load average. It is only displayed and does not decide whether the machine is
+    /// busy, because it includes past activity and CPUs that this process cannot use.
     pub(crate) load_average: f64,
 }
 
@@ -81,8 +82,8 @@ impl fmt::Display for Load {
 fn parse_cpu_ticks(line: &str) -> Option<(usize, u64, u64)> {
     let mut fields = line.split_whitespace();
     let cpu = fields.next()?.strip_prefix("cpu")?.parse().ok()?;
-    // Skip the later fields: they count virtual machine guest time, which the first two already
-    // include.
+    // Skip the fields after the eighth: they count virtual machine guest time, which the `user` and
+    // `nice` fields already include.
     let ticks: Vec<u64> = fields.take(8).map(str::parse).collect::<Result<_, _>>().ok()?;
     let (all, idle, iowait) = (ticks.iter().sum::<u64>(), ticks.get(3)?, ticks.get(4)?);
     Some((cpu, all - idle - iowait, all))

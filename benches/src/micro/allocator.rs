@@ -32,7 +32,8 @@ thread_local! {
     static IS_TRACING: Cell<bool> = const { Cell::new(false) };
 }
 
-/// The backtraces of traced allocations. Not thread-local, because that would need a destructor.
+/// The backtraces of traced allocations. Not thread-local, because a thread-local `Vec` needs a
+/// destructor, and the allocator may only use thread-locals without one.
 static TRACES: Mutex<Vec<Backtrace>> = Mutex::new(Vec::new());
 
 /// Makes the system allocator serve all allocations. Panics if a buffer pool was already allocated.
@@ -109,7 +110,7 @@ unsafe impl GlobalAlloc for BenchAlloc {
             // allocator.
             return unsafe { HugePageAlloc.alloc(layout) };
         }
-        // SAFETY: as above.
+        // SAFETY: the caller upholds the contract of `alloc`, which is the same for `System`.
         unsafe { System.alloc(layout) }
     }
 
@@ -130,7 +131,8 @@ unsafe impl GlobalAlloc for BenchAlloc {
             // inner allocator.
             return unsafe { HugePageAlloc.alloc_zeroed(layout) };
         }
-        // SAFETY: as above.
+        // SAFETY: the caller upholds the contract of `alloc_zeroed`, which is the same for
+        // `System`.
         unsafe { System.alloc_zeroed(layout) }
     }
 

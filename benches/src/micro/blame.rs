@@ -54,7 +54,7 @@ fn owner(path: &str) -> Option<(String, &str)> {
         return None;
     }
     let (before, inside) = path.split_once("/src/")?;
-    // A registry path has an extra `src` directory above the packages.
+    // A path in Cargo's registry contains `src` twice: `registry/src/INDEX/PACKAGE/src/FILE`.
     let (before, inside) = match inside.split_once("/src/") {
         Some((package, inside)) => (package, inside),
         None => (before, inside),

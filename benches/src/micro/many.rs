@@ -59,7 +59,8 @@ impl Many<'_> {
         Ok(numbers.len() as f64 / start.elapsed().as_secs_f64())
     }
 
-    /// Like [`Many::append`], but waits only for `ack`.
+    /// Like [`Many::append`], but only waits until each append is acknowledged at the level `ack`,
+    /// and does not flush.
     pub fn send(
         &self,
         numbers: Range<u32>,
@@ -72,8 +73,8 @@ impl Many<'_> {
         wait_for_all(calls, (IN_FLIGHT_BYTES_MAX / batch.len()).clamp(1, IN_FLIGHT_CALLS_MAX))
     }
 
-    /// Flushes the partitions with the numbers in `turns`, modulo the partition count, each at most
-    /// once. This also opens any that are not open yet.
+    /// Flushes partition `n % self.partitions` for each `n` in `turns`, but no partition more than
+    /// once. This also opens any of those partitions that are not open yet.
     pub fn flush(&self, turns: Range<u32>) -> Result<(), Failed> {
         let to = |turn: u32| partition(self.topic, turn % self.partitions);
         let turns = turns.take(self.partitions as usize);

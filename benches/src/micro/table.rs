@@ -41,7 +41,8 @@ pub enum Ratio {
 pub struct Sample {
     /// The engine's value.
     pub engine: f64,
-    /// The baseline of the same round: the raw I/O baseline, or the reference that the row names.
+    /// The value that the engine is compared with, measured in the same round: the raw I/O
+    /// baseline, or another reference named with [`Row::beside`].
     pub beside: Option<f64>,
     /// The CPU usage of the engine's phase.
     pub cpu: Option<Cpu>,
@@ -55,7 +56,7 @@ pub struct Row {
     ratio: Ratio,
     /// The name of the baseline, or empty if there is none.
     beside: &'static str,
-    /// The design target, or empty if there is none.
+    /// The performance that the design aims for, such as "90 %", or empty if there is no target.
     reach: &'static str,
     samples: Vec<Sample>,
 }

@@ -9,7 +9,8 @@ use crate::stats::per_second::PerSecondLatencies;
 /// The timing and size of one append, poll or read.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Operation {
-    /// The scheduled send time, or `None` in a closed loop.
+    /// The scheduled send time, or `None` in a closed-loop workload, which sends each operation
+    /// when an earlier one completes.
     pub(crate) scheduled_at: Option<Instant>,
     /// The actual send time.
     pub(crate) sent_at: Instant,

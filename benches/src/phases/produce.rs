@@ -141,8 +141,8 @@ pub(crate) fn run<E: Engine>(
         all.merge(&stats);
         sent.add_difference(&before, &its_sent);
     }
-    // An even schedule starts with an append, so n appends span only n - 1 intervals. Wait for the
-    // last interval to pass, so that the rate is not overstated.
+    // An evenly spaced schedule sends its first append at time zero, so n appends span only n - 1
+    // intervals. Wait for one more interval to pass, so that the rate is not overstated.
     if let Some(Schedule { appends_per_s, arrivals: Arrivals::Even, .. }) = load.schedule
         && all.service_time.count() > 0
     {
@@ -172,8 +172,8 @@ struct Producer<'a, E> {
     send_times: Option<&'a SendTimes>,
     sent: SentCounts,
     outstanding: Outstanding<PendingAppend<'a>>,
-    /// When this producer must call `on_begin`. Set only for producer 0, and only if the warm-up
-    /// has a duration.
+    /// When this producer must call `on_measurement_start`. Set only for producer 0, and only if
+    /// `load.warm_up` is not zero; otherwise `StartBarrier` makes the call.
     on_begin_at: Option<Instant>,
 }
 
@@ -184,8 +184,8 @@ impl<'a, E: Engine> Producer<'a, E> {
         start_barrier: &StartBarrier,
     ) -> Result<(PhaseStats, SentCounts), RunError> {
         if self.load.schedule.is_some() {
-            // Minimise timer slack, which otherwise delays wake-ups by up to 50 us. The kernel may
-            // refuse.
+            // Minimise timer slack, which otherwise delays wake-ups by up to 50 us. This is best
+            // effort, so an error is ignored.
             let _ = set_current_timer_slack(NonZeroU64::new(1));
         }
         let mut outbox = Outbox::new(self.context.content);
@@ -267,7 +267,8 @@ impl<'a, E: Engine> Producer<'a, E> {
             times.record(id, scheduled_at, sent_at);
         }
         let operation = Operation { scheduled_at, sent_at, bytes, messages };
-        // The call itself fixes the append's order. The future only waits for the acknowledgement.
+        // The batch's order in the partition is determined when `append` is called, so call it
+        // outside the future. The future only waits for the acknowledgement.
         let call = self.engine.append(self.load.topic, topic_partition, batch);
         self.sent.add(self.number, partition);
         let completion: PendingAppend<'a> = Box::pin(async move { (id, operation, call.await) });

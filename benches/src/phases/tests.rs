@@ -160,7 +160,7 @@ fn a_timed_phase_stops_sending_and_collects_all_acknowledgements() {
     let load =
         ProducerLoad { duration: Some(Duration::from_millis(60)), ..closed_loop_load(&plan) };
     let (stats, sent) = run_producers(&engine, &plan, load).unwrap();
-    // Warm-up batches were sent and are not counted.
+    // The 3 warm-up batches, one per partition, were sent but are not counted in the statistics.
     assert_eq!(stats.messages + 3, sent.total());
 }
 

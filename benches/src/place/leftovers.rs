@@ -36,8 +36,9 @@ pub(super) fn remove_abandoned_dirs(parent: &Path) -> Vec<String> {
 
 fn remove_if_abandoned(dir: &Path) -> Option<String> {
     let owner = fs::symlink_metadata(dir).ok().filter(fs::Metadata::is_dir)?.uid();
-    // A starting run locks its marker file before writing to it. Reading the marker first therefore
-    // ensures that this function never takes the lock ahead of a starting run.
+    // A starting run creates its marker file, locks it, and only then writes its text. Check for
+    // that text before locking, or this function could take the lock first and make the starting
+    // run fail.
     read_marker(dir)?;
     let marker = File::open(dir.join(MARKER)).ok()?;
     flock(&marker, FlockOperation::NonBlockingLockExclusive).ok()?;

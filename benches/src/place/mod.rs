@@ -188,7 +188,8 @@ impl Place {
         flag_to_lower: Option<&'static str>,
     ) -> Result<(), PlaceError> {
         let available = self.available()?;
-        // Some file systems, such as ramfs and many FUSE ones, report no size.
+        // Skip the check on file systems that report a total size of zero, such as ramfs and many
+        // FUSE ones.
         if available < bytes && fstatvfs(&self.marker).is_ok_and(|stat| stat.f_blocks > 0) {
             let reason = WorkDirFailure::NoSpace { needed: bytes, available, flag_to_lower };
             return Err(PlaceError::new(&self.path, reason));

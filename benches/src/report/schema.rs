@@ -3,7 +3,7 @@
 use clap::ValueEnum;
 use serde_json::{Value, json};
 
-/// The schema of `run`, in JSON Schema draft 2020-12.
+/// The schema of the JSON that `corelog-bench run` writes, in JSON Schema draft 2020-12.
 const RUN_SCHEMA: &str = include_str!("../../schema/run-1.json");
 
 /// A document that a command writes with `--json`.

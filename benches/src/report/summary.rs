@@ -13,8 +13,8 @@ use crate::stats::{fraction_of_baseline, widen_to_include};
 /// A phase's result, compared with each baseline that was measured.
 #[derive(Debug, Serialize)]
 pub(super) struct Summary {
-    /// The engine's result, in the unit given by the phase's JSON key `figure.unit`. For a time, it
-    /// is the p50 of all samples.
+    /// The engine's result, in the unit given by the phase's JSON key `figure.unit`. If the phase
+    /// measures latency, this is the p50 of all samples.
     pub(super) engine: Option<f64>,
     pub(super) raw: Option<BaselineComparison>,
     pub(super) matched: Option<BaselineComparison>,
@@ -27,8 +27,9 @@ pub(super) struct Summary {
 pub(super) struct BaselineComparison {
     pub(super) engine: f64,
     pub(super) baseline: f64,
-    /// The fraction of the baseline's speed that the engine reached. It is computed from the two
-    /// fields above, so that a reader can check it. Higher is better.
+    /// The fraction of the baseline's speed that the engine reached. It is computed from `engine`
+    /// and `baseline` rather than from per-round ratios, so that the three printed numbers agree.
+    /// Higher is better.
     #[serde(rename = "share")]
     pub(super) fraction: f64,
     pub(super) interval_95: Option<(f64, f64)>,

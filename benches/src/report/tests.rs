@@ -31,8 +31,8 @@ fn add_sample_rounds(phase: &mut Phase, bytes: u64, messages: u64, pairs: [(f64,
     let start = Instant::now();
     for (number, (engine_value, baseline)) in pairs.into_iter().enumerate() {
         let mut series = ThroughputSeries::new(start);
-        // Record in the first and third of the three intervals. The third is shortened by the end
-        // of the round.
+        // The 250 ms round has three intervals of up to 100 ms. Record in the first, and in the
+        // third, which lasts only 50 ms.
         for ms in [50, 240] {
             series.record(start + Duration::from_millis(ms), bytes / 6, messages / 6);
         }
@@ -62,8 +62,8 @@ fn add_sample_rounds(phase: &mut Phase, bytes: u64, messages: u64, pairs: [(f64,
 
 fn sample_results() -> RunResults {
     let mut phases = Settings::sample().phases(None);
-    // The median ratio of `append` and `poll` is in the second round, and that of `durable` in the
-    // third.
+    // The values are ordered so that the median engine-to-baseline ratio is in the second round for
+    // the append and poll phases, and in the third round for the durable phase.
     let with_baseline = |values: [f64; 3], baseline| values.map(|value| (value, baseline));
     add_sample_rounds(
         &mut phases[0],
@@ -125,8 +125,9 @@ fn the_json_report_matches_the_golden_file() {
     json["program"]["commit"].take();
     json["machine"]["architecture"].take();
     let mut golden: Value = serde_json::from_str(include_str!("golden.json")).unwrap();
-    // The golden file also serves as a result of an older release, so add the newer keys here. The
-    // test of the text report checks the summary values.
+    // The golden file deliberately lacks the newer keys, because it also serves as a sample of an
+    // older release's output, so add them here. The expected summaries are computed by the code
+    // under test; `the_text_report_matches_the_golden_file` checks their values.
     golden["machine"]["ext4_journal"] = Value::Null;
     golden["machine"]["file_system_note"] = Value::Null;
     for phase in ["append", "poll", "durable"] {
@@ -454,7 +455,8 @@ fn json_numbers_are_non_negative_and_time_keys_include_a_unit() {
 
 #[test]
 fn the_saturated_resource_is_reported_as_the_bottleneck() {
-    // Rounds of 1.5 s on a disk that can do 360 writes and 2,000 MB per second.
+    // The simulated disk can do 360 writes and 2,000 MB per second. The last case has rounds that
+    // are too short to identify a bottleneck.
     for (writes, mb, thread_ms, elapsed_ms, expected) in [
         (500, 100, 100, 1500, "iops"),
         (400, 2990, 1500, 1500, "bandwidth"),

@@ -8,7 +8,7 @@ use crate::results::{Pacing, Phase};
 use crate::units::format_percent;
 use crate::usage::ResourceUsage;
 
-/// The utilisation at or above which a resource counts as the limit.
+/// The utilisation at or above which a resource counts as the bottleneck.
 const SATURATION_THRESHOLD: f64 = 0.8;
 
 /// The fraction of each resource that was used; None if unknown.
@@ -18,7 +18,7 @@ pub(super) struct Utilisation {
     bandwidth: Option<f64>,
     cpu: Option<f64>,
     /// Whether the shard busy-polls while it waits for each request. High CPU use then does not
-    /// indicate a limit.
+    /// mean that the CPU is the bottleneck.
     busy_polls: bool,
 }
 

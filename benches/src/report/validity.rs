@@ -10,8 +10,8 @@ use crate::stats::{mb_per_s, median};
 use crate::units::{format_number, format_time};
 use crate::usage::{ResourceUsage, STEADY_LAPS};
 
-/// The largest median deviation of the rounds' raw I/O baselines that causes no warning, as a
-/// fraction of their median.
+/// A warning is given if the raw I/O baseline varies between rounds by more than this fraction. The
+/// variation is the median absolute deviation divided by the median.
 const BASELINE_SPREAD_MAX: f64 = 0.3;
 
 /// The minimum number of rounds for checking the spread of the baseline.
@@ -185,8 +185,9 @@ fn behind_schedule_warning(phase: &Phase, burst: f64) -> Option<String> {
         return None;
     }
     let (due, count) = (operations_per_s * elapsed, phase.service_time().count() as f64);
-    // Allow three standard deviations. For random arrivals the deviation is the square root of
-    // their number, and bursts multiply the variance by the burst size.
+    // Allow the count to fall short by three standard deviations. For Poisson arrivals, the
+    // variance of the count equals its expected value, `due`, and bursts multiply the variance by
+    // the burst size.
     let is_behind = count < ON_SCHEDULE_FRACTION * due - 3.0 * (due * burst).sqrt();
     let acked_per_s = count / elapsed;
     is_behind.then(|| {

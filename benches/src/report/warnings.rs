@@ -11,8 +11,8 @@ pub(crate) fn is_interrupted(run: &Value) -> bool {
     run["ended"] == "interrupted"
 }
 
-/// Returns the results of a `scale` or `sweep` series, without the last one if that run was
-/// interrupted.
+/// Returns the per-run results of `corelog-bench run scale` or `corelog-bench run sweep`, without
+/// the last one if that run was interrupted.
 pub(super) fn complete_rows(points: &[Value]) -> &[Value] {
     &points[..points.len() - usize::from(points.last().is_some_and(is_interrupted))]
 }
@@ -26,8 +26,8 @@ pub(crate) fn run_warnings(run: &Value) -> impl Iterator<Item = &str> {
         .chain((run["ended"] == "time_limit").then_some(TIME_LIMIT_WARNING))
 }
 
-/// Returns the warnings of `scale` or `sweep`. Warnings common to all runs come first and appear
-/// once. Each other warning is labelled with its run.
+/// Returns the warnings of a benchmark that consists of several runs. Warnings common to all runs
+/// come first and appear once. Each other warning is labelled with its run.
 pub(crate) fn series_warnings(all: &[Value]) -> Vec<String> {
     let points = complete_rows(all);
     let mut counts = BTreeMap::new();

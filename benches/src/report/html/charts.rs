@@ -69,8 +69,8 @@ fn throughput_steps(round: &Value, round_start: f64) -> Points {
     for (slot, interval_bytes) in bytes.iter().enumerate() {
         let is_last = slot + 1 == bytes.len();
         let length = if is_last { last } else { interval };
-        // Skip a very short last interval. Its operations mostly ran earlier, so its rate would be
-        // far too high.
+        // Skip a very short last interval. Operations are counted when they complete, and those in
+        // this interval did most of their work before it, so its rate would be far too high.
         if is_last && slot > 0 && length < interval / 4.0 {
             continue;
         }

@@ -70,8 +70,9 @@ pub(crate) fn page(run: &Value) -> String {
     html_document(&title(run), &body)
 }
 
-/// Returns a copy of the run's JSON without redundant values. The JSON has two medians of the raw
-/// synced write, and in a closed loop the service times repeat the latencies.
+/// Returns a copy of the run's JSON without values that the page would show twice. The baseline's
+/// median synced-write latency is stored under two keys, and in a closed-loop workload the service
+/// times equal the latencies.
 fn without_redundant_values(run: &Value) -> Value {
     let mut shown = super::with_summaries(run.clone());
     for PhaseView { name, json, .. } in measured_phases(run) {

@@ -13,8 +13,8 @@ const RIGHT_MARGIN: f64 = 28.0;
 const TOP_MARGIN: f64 = 14.0;
 const BOTTOM_MARGIN: f64 = 46.0;
 
-/// The maximum number of ticks on an axis, excluding 0. Fewer ticks would leave more empty space
-/// above the data.
+/// The maximum number of ticks on an axis, excluding 0. An axis is rounded up to a whole tick, so
+/// fewer, wider-spaced ticks would leave more empty space above the data.
 const TICKS_MAX: f64 = 6.0;
 
 /// An axis, which maps values to positions.

@@ -7,8 +7,8 @@ use super::{html_document, page_header, scale, sweep, warning_paragraph};
 use crate::report::warnings;
 use crate::run::preset::Preset;
 
-/// Infers from their keys whether these results come from the `scale` or the `sweep` preset.
-/// Results of releases before 0.1.4 do not name the preset.
+/// Infers from their JSON keys whether these results come from `corelog-bench run scale` or
+/// `corelog-bench run sweep`. Results of releases before 0.1.4 do not name the preset.
 pub(crate) fn detect_preset(points: &[Value]) -> Option<Preset> {
     let all_have = |key: &str| {
         !points.is_empty() && points.iter().all(|it| it[key].is_u64() && it["append"].is_object())
