@@ -15,10 +15,10 @@ use corelog_bench::micro::{
 
 /// The payload size of the single message in each batch.
 const PAYLOAD_BYTES: usize = 100;
-/// The number of producers in the concurrent rows.
+/// The number of producers in the measurements of concurrent appends.
 const PRODUCERS: u32 = 64;
 
-/// How long the shard busy-polls for work in the rows that test spinning.
+/// How long an idle shard busy-polls for work before it sleeps, in `measure_spinning_shard`.
 const SPIN_TIME: Duration = Duration::from_micros(100);
 
 /// The topic with `enforce_fsync`, whose writes use O_DSYNC. A single producer uses partition 0,

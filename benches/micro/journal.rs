@@ -23,12 +23,12 @@ use corelog_bench::micro::{
 };
 
 const OPEN_FILES_MAX: u64 = 4096;
-/// The number of producers in the `durable` rows.
+/// The number of concurrent producers in the measurements of durable appends.
 const PRODUCERS: u32 = 64;
 /// The number of 1 KB batches that each partition is filled with.
 const BATCHES_PER_PARTITION: u32 = 10;
-/// The number of partitions in the `large` row. With this many partitions the journal is in use, so
-/// the batches bypass it only because of their size.
+/// The number of partitions in the measurement of 1 MB batches. With this many partitions the
+/// journal is in use, so the batches bypass it only because of their size.
 const LARGE_PARTITIONS: u32 = 16;
 /// Disk space that a partition takes beyond its batches.
 const PARTITION_OVERHEAD_BYTES: u64 = 128 << 10;
@@ -330,7 +330,8 @@ impl JournalBench<'_> {
             let killed = observe(ChildStep::Kill, BATCHES_PER_PARTITION)?;
             let recovered =
                 observe(ChildStep::Recover, reported_value(&killed, "batches")? as u32)?;
-            // This removes the journals, so that the next open is an ordinary one.
+            // An open with the journal disabled removes the journal files. Do one here, so that the
+            // following baseline measurement does not include that work.
             observe(ChildStep::Clean, BATCHES_PER_PARTITION)?;
             Ok((killed, recovered))
         })?;
@@ -621,8 +622,8 @@ fn fill_journals(many: Many<'_>, batch: &Bytes) -> Result<(), Failed> {
         let journal = laps.usage_since_start(u64::from(turns) * u64::from(many.partitions))?;
         let used: u64 = journal_stats(many.client)?.iter().map(|journal| journal.used_bytes).sum();
         let fill = used as f64 / journal.capacity_bytes as f64;
-        // Drains may keep the journals from getting this full, so the threshold drops each time
-        // they wrap around.
+        // Stop when the journals are 90 % full. Drains may keep them from getting that full, so the
+        // threshold drops by 15 percentage points with each wraparound after the first.
         if fill >= 0.9 - 0.15 * (journal.laps - 1.0).max(0.0) {
             child::say("batches", f64::from(BATCHES_PER_PARTITION + turns));
             child::say("fill", fill);

@@ -127,8 +127,9 @@ fn raw_writes_per_s(run: &Run<'_>) -> Result<f64, Failed> {
     Ok(run.ceiling.scattered(files, Shape { block: 12 << 10, depth: 128, rings })?)
 }
 
-/// Adds the values that a child process reported to their rows, each with the small topic's value
-/// if there is one.
+/// Adds the values that a child process reported to their table rows. A value that was also
+/// measured on the topic with `BASELINE_PARTITIONS` partitions gets that measurement as its
+/// baseline.
 fn add_rows(table: &mut Table, reported: &child::Told) {
     let find = |name: &str| child::find(reported, name);
     for (name, unit, label, goal) in ROWS {

@@ -128,8 +128,8 @@ enum ParseState {
     /// Collecting a batch header. At the start of a batch, the first frame's header is collected
     /// too.
     Header { bytes: Vec<u8> },
-    /// Comparing bytes `at..end` of the batch's frames. `count` is the number of messages in this
-    /// slice of the batch.
+    /// Comparing bytes `position..end_position` of the batch's frames. `message_count` is the
+    /// number of messages in this slice of the batch.
     Frames { at: usize, end: usize, count: u32 },
 }
 
@@ -243,8 +243,9 @@ impl<'a> Checker<'a> {
         let all = self.next_sequence.iter().zip(appended);
         let is_there = |next: &Option<u32>, appended: &u32| match next {
             Some(next) => next == appended,
-            // No batch of this producer was read. Retention may have deleted all of them, unless
-            // the log returned no batch at all.
+            // No batch of this producer was read. That is fine if it appended none, or if retention
+            // may have deleted them all. The latter is accepted only if the log returned some
+            // batch, which is what makes the start offset known.
             None => *appended == 0 || self.knows_start,
         };
         if all.clone().all(|(next, appended)| is_there(next, appended)) {

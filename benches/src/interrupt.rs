@@ -26,8 +26,8 @@ impl Interrupt {
     pub fn on_signals() -> io::Result<Interrupt> {
         let raised = Arc::new(AtomicBool::new(false));
         for signal in [SIGINT, SIGTERM] {
-            // Handlers run in the order of registration, so this one reads the flag before the next
-            // one sets it.
+            // Handlers run in the order of registration. The shutdown handler must read the flag
+            // before the other handler sets it, so that only a second signal ends the process.
             flag::register_conditional_shutdown(signal, 130, Arc::clone(&raised))?;
             flag::register(signal, Arc::clone(&raised))?;
         }

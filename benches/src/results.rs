@@ -124,8 +124,8 @@ pub(crate) struct PhaseRound {
     /// The raw I/O baseline's value in the same round. `None` if the user stopped the run before it
     /// was measured.
     pub(crate) baseline_value: Option<f64>,
-    /// The throughput of the matched baseline (raw I/O plus copying and checksums), if the phase
-    /// has one.
+    /// The throughput of the workload-matched baseline (raw I/O plus copying and checksums), if the
+    /// phase has one.
     pub(crate) matched_mb_per_s: Option<f64>,
     /// MB/s of the engine and of the raw baseline, each including its final sync.
     pub(crate) synced_mb_per_s: Option<(f64, f64)>,
@@ -157,18 +157,19 @@ pub(crate) struct SyncedThroughput {
     pub(crate) ratio_interval_95: Option<(f64, f64)>,
 }
 
-/// A phase compared with the matched baseline (raw I/O plus copying and checksums), as medians over
-/// the rounds.
+/// A phase compared with the workload-matched baseline (raw I/O plus copying and checksums), as
+/// medians over the rounds.
 #[derive(Debug, serde::Serialize)]
 pub(crate) struct MatchedComparison {
-    /// The matched baseline's throughput.
+    /// The baseline's throughput.
     pub(crate) mb_per_s: f64,
     pub(crate) ratio: f64,
     pub(crate) ratio_interval_95: Option<(f64, f64)>,
 }
 
 impl Phase {
-    /// Compares the engine with the matched baseline. `None` if no round has one.
+    /// Compares the engine with the workload-matched baseline (raw I/O plus copying and checksums).
+    /// `None` if no round measured that baseline.
     pub(crate) fn matched_comparison(&self) -> Option<MatchedComparison> {
         let pair = |round: &PhaseRound| {
             round.matched_mb_per_s.map(|rate| (rate, round.engine_value / rate))

@@ -34,7 +34,8 @@ pub(crate) enum RunError {
     #[error("raw I/O baseline: {0}{advice}", advice = limit_advice(.0))]
     Baseline(CeilingError),
     /// An engine operation was rejected or failed.
-    // `r#source` keeps the cause out of `Error::source`: the message already includes it.
+    // thiserror returns a field named `source` from `Error::source`, unless it is spelled
+    // `r#source`. The message already includes the cause, so it must not be reported twice.
     #[error("{doing}: {}{}", user_message(.source.as_ref()), limit_advice(.source.as_ref()))]
     Engine { doing: String, r#source: EngineError },
     /// The data read back differs from the data sent.

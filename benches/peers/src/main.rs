@@ -2,9 +2,9 @@
 //! guarantee, and they run one after another, each in its own process.
 //!
 //! `peers run` starts a child process for each log in each round (`rounds`). The child appends,
-//! reads everything back and verifies it (`child`). The medians become one table per class
-//! (`table`). A class (`workload`) is a durability guarantee with a number of producers. Classes
-//! are never mixed, because the guarantee determines the cost of an append.
+//! reads everything back and verifies it (`child`). The medians become one table per workload class
+//! (`table`). A workload class is a durability guarantee with a number of producers (`workload`).
+//! Classes are never mixed, because the guarantee determines the cost of an append.
 
 mod args;
 mod child;

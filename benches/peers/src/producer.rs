@@ -18,9 +18,9 @@ pub(crate) fn histogram() -> Histogram<u64> {
     Histogram::new(3).expect("3 digits are within the crate's limits")
 }
 
-/// Passes the batches of `producer` to `append`, each with its lane (record sequence) and first
-/// record number. The first batch is not timed. `warmed_up` is called after that batch, even if it
-/// failed.
+/// Passes the batches of `producer` to `append`, each with the id of its record sequence and the
+/// number of its first record. The first batch is a warm-up and is not timed. `warmed_up` is called
+/// after that batch, even if it failed.
 pub(crate) async fn run(
     workload: Workload,
     producer: u32,

@@ -19,7 +19,7 @@ const METRIC_KEYS: [&str; 8] = [
     "peak_memory_bytes",
 ];
 
-/// The results of all rounds for one log in one class.
+/// The results of all rounds for one log implementation in one workload class.
 #[derive(Debug)]
 pub(crate) struct Row {
     pub(crate) log: LogKind,
@@ -70,7 +70,8 @@ impl Row {
     }
 }
 
-/// Renders one class as a Markdown table, preceded by a description of its workload.
+/// Renders the results of one workload class as a Markdown table, preceded by a description of its
+/// workload.
 pub(crate) fn markdown(class: Class, workload: Workload, rows: &[Row]) -> String {
     let mut table = format!(
         "\n### {}\n\n{} batches of {} x {} B from each of {} producers.\n\n",

@@ -71,8 +71,8 @@ fn every_log_returns_the_records_that_were_appended() {
 #[test]
 fn spread_workload_reads_back_and_missing_records_are_detected() {
     let class = Class::DurableSpread;
-    // There are 70 lanes (ordered record sequences) for 64 producers, so six producers have two
-    // lanes each. Their three batches are split unevenly between the two.
+    // There are 70 record sequences, one per partition, for 64 producers, so six producers have two
+    // sequences each. Their three batches are split unevenly between the two.
     let workload = Workload {
         batches_per_producer: 3,
         ..class.workload(WorkloadSize { partitions: Some(70), journal_mib: 1, ..FULL_SIZE })

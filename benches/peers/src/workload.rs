@@ -1,5 +1,6 @@
-//! The workload that every log is given, and the check of the data read back. A lane is an ordered
-//! sequence of records. A record's content is derived from its lane and its number in the lane.
+//! The workload that every log is given, and the check of the data read back. Records belong to
+//! ordered sequences, which error messages call lanes. A record's content is derived from its
+//! sequence id and its number in that sequence.
 
 use std::fmt;
 
@@ -39,7 +40,8 @@ pub(crate) struct WorkloadSize {
     pub(crate) journal_mib: u32,
 }
 
-/// The length of the prefix that identifies a record: its lane and its number.
+/// The length of the prefix that identifies a record: the id of its sequence and its number in that
+/// sequence.
 const RECORD_HEADER_BYTES: usize = 16;
 
 /// The guarantee of an acknowledgement, and the number of producers. Results of different classes
@@ -138,16 +140,16 @@ pub(crate) struct Workload {
     pub(crate) batches_per_producer: u64,
     pub(crate) records_per_batch: u64,
     pub(crate) record_bytes: usize,
-    /// The number of ordered record sequences, at least one per producer. A producer appends to its
-    /// own lanes round-robin.
+    /// The number of independently ordered sequences of records, at least one per producer. A
+    /// producer appends to its own sequences round-robin.
     pub(crate) lanes: u32,
-    /// The size of Corelog's journal. If it is set, each lane has its own partition. Otherwise all
-    /// lanes share one partition.
+    /// The size of Corelog's journal. If it is set, each record sequence has its own partition.
+    /// Otherwise all sequences share one partition.
     pub(crate) journal_bytes: Option<usize>,
 }
 
 impl Workload {
-    /// Creates a workload with records of [`RECORD_BYTES`] and one lane per producer.
+    /// Creates a workload with records of [`RECORD_BYTES`] and one record sequence per producer.
     pub(crate) const fn new(
         producers: u32,
         batches_per_producer: u64,
@@ -168,14 +170,14 @@ impl Workload {
         (self.lanes - producer).div_ceil(self.producers).into()
     }
 
-    /// Returns the lane of a producer's batch, and the number of the batch's first record in that
-    /// lane.
+    /// Returns the id of the record sequence that a producer's batch belongs to, and the number of
+    /// the batch's first record in that sequence.
     pub(crate) fn locate_batch(self, producer: u32, batch: u64) -> (u32, u64) {
         let lanes = self.lanes_of_producer(producer);
         (producer + (batch % lanes) as u32 * self.producers, batch / lanes * self.records_per_batch)
     }
 
-    /// Returns the number of records that the producers append to `lane`.
+    /// Returns the number of records that the workload appends to this record sequence.
     fn records_in_lane(self, lane: u32) -> u64 {
         let (producer, turn) = (lane % self.producers, u64::from(lane / self.producers));
         self.batches_per_producer.saturating_sub(turn).div_ceil(self.lanes_of_producer(producer))
@@ -197,7 +199,7 @@ impl Workload {
     }
 }
 
-/// Writes the record `number` of `lane` into `record`.
+/// Fills `record` with the content of record `number` of the given record sequence.
 pub(crate) fn fill_record(record: &mut [u8], lane: u32, number: u64) {
     record[..8].copy_from_slice(&u64::from(lane).to_le_bytes());
     record[8..RECORD_HEADER_BYTES].copy_from_slice(&number.to_le_bytes());
@@ -206,11 +208,10 @@ pub(crate) fn fill_record(record: &mut [u8], lane: u32, number: u64) {
 }
 
 /// Checks the data read back against the workload: each record must appear once, and in order
-/// within its lane.
+/// within its record sequence.
 #[derive(Debug)]
 pub(crate) struct Checker {
     workload: Workload,
-    /// The next expected record number of each lane.
     next_numbers: Vec<u64>,
     expected: Vec<u8>,
     verified_bytes: u64,

@@ -5,9 +5,9 @@ use std::str::FromStr;
 use crate::ceiling::BLOCK_BYTES;
 use crate::size::{Size, format_block_size};
 
-/// A block size that O_DIRECT accepts. As in all other size flags, K, M and G are powers of 1000
-/// (`512k`). If that does not give a valid block size, they are read as powers of 1024 instead
-/// (`4k`).
+/// A block size that O_DIRECT accepts. As in all other size flags, K, M and G are powers of 1000,
+/// so `512k` is 512,000 bytes. If the result is not a valid block size, they are read as powers of
+/// 1024 instead, so `4k` is 4,096 bytes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct BlockSize {
     pub(crate) bytes: usize,

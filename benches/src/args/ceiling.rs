@@ -1,4 +1,4 @@
-//! The flags of `ceiling`.
+//! The flags of `corelog-bench ceiling`, which measures the raw I/O baseline.
 
 use clap::Args;
 

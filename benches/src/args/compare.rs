@@ -1,5 +1,5 @@
-//! The flags of the commands that examine results or the machine: `compare`, `moved`, `doctor`,
-//! `report` and `schema`.
+//! The flags of the commands that examine results or the machine: `compare`, `moved` (which
+//! compares micro-benchmark results), `doctor`, `report` and `schema`.
 
 use std::path::PathBuf;
 use std::str::FromStr;

@@ -227,8 +227,8 @@ impl RunArgs {
         let rounds = if self.duration.is_some() { 1 } else { DEFAULT_ROUNDS };
         let mut log = self.log.options();
         if workload.steps.contains(&Step::Startup) {
-            // Disable retention, because the check after the kill would report deleted data as
-            // lost.
+            // This preset kills the writer and then verifies its data. Disable retention, because
+            // that verification would report deleted data as lost.
             (log.max_topic_size, log.message_expiry) = (None, None);
         }
         let settings = Settings {

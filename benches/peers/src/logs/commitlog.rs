@@ -10,7 +10,7 @@ use commitlog::{CommitLog, LogOptions, ReadLimit};
 use super::{Log, RecordSink};
 use crate::BoxError;
 
-/// Larger than the largest batch of any class.
+/// Larger than the largest batch of any workload.
 const BATCH_BYTES_MAX: usize = 8 << 20;
 
 /// The log, and a buffer that is reused for every batch.

@@ -2,9 +2,9 @@
 //! and batches are built on the producer's thread.
 //!
 //! In Corelog, "written" means that the data has reached the device. That is stronger, and costs
-//! more, than the other logs' write to the page cache. In the durable classes the topic has
-//! `enforce_fsync`, which exists for this use. If the workload has a journal, each lane is a
-//! partition.
+//! more, than the other logs' write to the page cache. In durable workloads the topic has
+//! `enforce_fsync`, the setting for topics on which every append must be durable. If the workload
+//! has a journal, each record sequence has its own partition.
 
 use std::collections::VecDeque;
 use std::path::Path;

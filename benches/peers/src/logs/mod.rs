@@ -23,9 +23,9 @@ use crate::workload::{Checker, Class, Workload};
 
 /// A log that is open for appends.
 pub(crate) trait Log: Send + Sync {
-    /// Appends a batch, with the durability that the workload class requires. `lane` identifies the
-    /// ordered record sequence that the batch belongs to, and `first` is the number of the batch's
-    /// first record in that sequence.
+    /// Appends a batch, with the durability that the workload class requires. `sequence_id`
+    /// identifies the ordered record sequence that the batch belongs to, and `first_record_number`
+    /// is the number of the batch's first record in that sequence.
     fn append(&self, lane: u32, first: u64, records: &[&[u8]]) -> Result<(), BoxError>;
 
     /// Runs the workload's single producer on the log's own thread. Returns `None` if the log does
@@ -113,15 +113,15 @@ impl LogKind {
             LogKind::Baseline => {
                 !matches!(class, Class::WrittenMany | Class::DurableMany | Class::DurableSpread)
             }
-            // The remaining logs have no partitions. `CorelogAsked` (durability requested per
-            // append) would repeat Corelog's result, because `enforce_fsync` does not affect
-            // journaled writes.
+            // This workload needs partitions, which the remaining logs lack. The exception is
+            // `CorelogAsked` (a topic without `enforce_fsync`), but it would only repeat Corelog's
+            // result, because `enforce_fsync` does not affect journaled writes.
             _ if class == Class::DurableSpread => false,
             LogKind::Okaywal | LogKind::CorelogAsked => class.is_durable(),
             _ if class.has_small_records() => false,
             // commitlog never syncs data, and allows only one writer.
             LogKind::Commitlog => class == Class::Written,
-            // walrus syncs every batch, and concurrent single entries do not share a sync.
+            // walrus syncs every append, so it cannot run the workloads that do not sync.
             LogKind::Walrus => class.is_durable(),
             // open-wal keeps appends in memory until the commit, which syncs. It allows only one
             // writer.

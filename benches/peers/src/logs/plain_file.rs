@@ -10,7 +10,7 @@ use memmap2::{Advice, MmapMut};
 
 pub(super) const BLOCK: usize = 4096;
 
-/// The size and alignment of a buffer: one huge page, which holds a batch of any class.
+/// The size and alignment of a buffer: one huge page, which holds a batch of any workload.
 const BUFFER_BYTES: usize = 2 << 20;
 
 thread_local! {

@@ -1,6 +1,6 @@
-//! The adapter for raft-engine. Each lane (ordered record sequence) is a separate Raft group,
-//! because the indexes within a group must be contiguous. Compression is off, as in the other logs.
-//! File recycling keeps its default.
+//! The adapter for raft-engine. Each ordered record sequence is a separate Raft group, because the
+//! indexes within a group must be contiguous. Compression is off, as in the other logs. File
+//! recycling keeps its default.
 
 use std::path::Path;
 
@@ -26,7 +26,8 @@ impl MessageExt for RecordEntryType {
     }
 }
 
-/// A Raft group that holds no records. `sync` writes its marker to this group.
+/// A Raft group that holds no records. `sync_if_supported` writes a dummy key to it to force a
+/// sync.
 const SYNC_MARKER_GROUP: u64 = u64::MAX;
 
 struct RaftEngineAdapter {

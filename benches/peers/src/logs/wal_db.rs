@@ -1,5 +1,5 @@
-//! The adapter for wal-db. It has no batch append, so each record costs one pwrite. Threads share a
-//! `sync`.
+//! The adapter for wal-db. It has no batch append, so each record costs one pwrite. Concurrent
+//! threads share one sync.
 
 use std::path::Path;
 

@@ -1,9 +1,9 @@
 //! Finds the segment files under the paths on the command line, grouped by partition.
 //!
 //! A file that the user names is identified by its content. A file found in a directory must be a
-//! regular file with exactly the name of a segment. Quarantined copies, leftovers and planted links
-//! are reported on standard error and never read as data. A quarantine directory is read only if
-//! the user names it.
+//! regular file with exactly the name of a segment. Other entries, such as quarantined copies,
+//! leftover files and symbolic links, are reported on standard error and never read as data. A
+//! quarantine directory is read only if the user names it.
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
@@ -37,8 +37,8 @@ pub(crate) struct Segment {
     pub(crate) spool: Option<Spool>,
     /// Whether the file is an index, not a log. Only with [`AcceptedInputs::SegmentsAndIndexes`].
     pub(crate) is_index: bool,
-    /// Whether the file is an export whose batches are not consecutive, so they may come in any
-    /// order.
+    /// Whether the file is an export (the output of `extract`) whose batches are not consecutive,
+    /// so they may come in any order.
     pub(crate) is_export: bool,
 }
 
@@ -363,12 +363,12 @@ impl Discovery {
         }
         children.sort();
         for (_, child) in children {
-            // An unreadable child does not hide the others. Only deeper levels are entered, so
-            // links cannot form a cycle.
+            // An error in one child does not stop the search of the others. The search descends
+            // only into later entries of `DIRECTORY_LEVELS`, so symbolic links cannot make it loop.
             let mut deeper =
                 DIRECTORY_LEVELS.iter().skip_while(|level| !dir.ends_with(level)).skip(1);
-            // Treat a level that cannot be examined as present, so that listing it reports the
-            // error.
+            // If the existence of a subdirectory cannot be checked, assume that it exists, so that
+            // the attempt to list it reports the error.
             let may_be_dir = |path: PathBuf| path.is_dir() || path.try_exists().is_err();
             let result = match deeper.find(|level| may_be_dir(child.join(level))) {
                 _ if is_partitions => self.add_partition(&child),

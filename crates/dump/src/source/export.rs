@@ -45,14 +45,16 @@ pub(super) fn is_export(file: &Segment) -> bool {
         Some(marker) => marker.exists() && is_standalone(path),
         None => !path.with_extension("index").exists() && !kind::is_altered_tail(path),
     };
-    // A link or a redirection may hide the name of a segment.
+    // The file may be a segment that is reached through a symbolic link or redirected to standard
+    // input, so also check the name of the resolved path.
     let path = if input::is_stdin(&file.path) { Path::new("/proc/self/fd/0") } else { &file.path };
     may_be_export(path)
         && path.canonicalize().ok().is_none_or(|target| may_be_export(&target))
         && has_discontinuity(file).unwrap_or(false)
 }
 
-/// Advice for damage in `field` at `position`, if the file may be an export without a marker.
+/// Returns the advice to rename `file`, if the apparent damage in header field `field` at
+/// `position` could mean that it is an export with a segment's name and no marker file.
 pub(crate) fn rename_hint(file: &Segment, position: u64, field: &str) -> Option<String> {
     let is_jump = position > 0 && ["partition_id", "base_offset"].contains(&field);
     (is_jump && file.named_offset.is_some() && is_standalone(&file.path)).then(|| {

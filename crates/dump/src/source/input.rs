@@ -101,7 +101,8 @@ pub(crate) fn open(path: &Path, in_place: bool) -> Result<Input, Failure> {
     let mut source = Source::open(path, SymlinkPolicy::Follow, AccessOptions::default())?;
     source.bypass_page_cache();
     source.set_pattern(AccessPattern::Sparse);
-    // A file that cannot be read here is left to the command, which reports or skips the bad part.
+    // If a read error prevents identification, infer the kind from the file name. The command later
+    // reports or skips the unreadable part.
     let assumed = kind::journal_shard(path).map_or(ContentKind::Segment, |_| ContentKind::Journal);
     match kind::identify(path, &mut source).unwrap_or(assumed) {
         ContentKind::Gzip if in_place => refuse("a compressed file"),

@@ -19,7 +19,7 @@ pub(crate) const NO_HEADER: &str = "no batch header found";
 /// The message for gzip data inside gzip data.
 pub(crate) const COMPRESSED_TWICE: &str = "it is compressed twice; pipe it in with gzip -dc";
 
-/// Each slot of a journal's head begins with this.
+/// The first bytes of each of the two header slots at the start of a journal file.
 const JOURNAL_MAGIC: &[u8] = b"CLOGJRNL";
 const HEAD_BYTES: usize = 4096;
 const WINDOW_BYTES: u64 = 1 << 20;

@@ -29,10 +29,10 @@ pub(crate) enum AccessPattern {
 /// - A mapping is read-only, belongs to one pass over one file, and is dropped after that pass.
 /// - It never extends beyond the length that fstat returned when the file was opened.
 /// - Only [`crate::source`] creates mappings, and only for files that no process holds an flock on
-///   (`live.rs`). An engine locks every segment that it may still write or truncate, from before
+///   (`flock.rs`). An engine locks every segment that it may still write or truncate, from before
 ///   recovery until the file is sealed. Such files are read with O_DIRECT instead.
-/// - The reference server takes no lock, but it only appends to a segment or unlinks it. Bytes
-///   below the length at open do not change, and an unlinked file exists as long as its mapping.
+/// - The Iggy server takes no lock, but it only appends to a segment or unlinks it. Bytes below the
+///   length at open do not change, and an unlinked file exists as long as its mapping.
 /// - The decoder checks every length against the slice each time it is used. Bytes that change
 ///   during a read can therefore cause a wrong verdict, but never an invalid access.
 /// - If the file is truncated anyway (by hand, or by an engine that starts during the pass), reads

@@ -2,8 +2,8 @@
 //! ("windows"). `input`, `kind` and `export` open and identify the files that are named on the
 //! command line.
 //!
-//! A file is memory-mapped where that is safe (`map`, guarded by `sigbus`) and read otherwise.
-//! O_DIRECT is used on request and for files that an engine holds (`live`).
+//! A file is memory-mapped where that is safe (`mmap`, guarded by `sigbus`) and read otherwise.
+//! O_DIRECT is used on request and for files that an engine has locked (`flock`).
 
 pub(crate) mod discover;
 pub(crate) mod export;

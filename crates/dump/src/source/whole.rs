@@ -13,8 +13,8 @@ use crate::failure::Failure;
 
 /// Files shorter than this are read without read-ahead threads.
 const READ_AHEAD_FILE_BYTES_MIN: u64 = 8 << 20;
-/// After a seek, read-ahead restarts once this many bytes have been read in order. A search after
-/// damage seeks often.
+/// After a seek, read-ahead restarts only once this many bytes have been read in order, because the
+/// search for the next valid batch after damage seeks often.
 const SEQUENTIAL_BYTES_MIN: u64 = 4 << 20;
 /// The unit in which a range is retried after a read error, because the neighbouring blocks may be
 /// readable.

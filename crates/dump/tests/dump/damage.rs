@@ -121,7 +121,8 @@ fn a_sparse_tebibyte_is_verified_without_reading_the_hole() {
     let report = verify_one(&path, 0);
     assert_verdict(&report, "clean", 2, None);
     assert_eq!(report["zero_tail"], (1_u64 << 40) - segment.bytes.len() as u64);
-    // With garbage before the hole, the search after the damage does not read the hole either.
+    // With garbage before the hole, the search for the next valid batch does not read the hole
+    // either.
     std::os::unix::fs::FileExt::write_all_at(&file, &[7; 5000], segment.bytes.len() as u64)
         .expect("written");
     let report = verify_one(&path, 1);
@@ -206,7 +207,8 @@ fn losing_any_sectors_of_the_last_batch_is_a_torn_tail() {
     }
 }
 
-/// The search reads one mebibyte at a time, so a header may span two of its windows.
+/// The search for the next valid batch reads one mebibyte at a time, so a header may span two
+/// reads.
 #[test]
 fn a_batch_is_found_after_garbage_longer_than_a_search_window() {
     let segment = Segment::new(0, 0, &[2, 2, 2]);
@@ -275,8 +277,8 @@ fn a_file_name_that_contradicts_the_first_offset_is_corruption() {
     }
 }
 
-/// In a log that mirrors another, payloads hold whole batches. The search after damage must skip
-/// them.
+/// In a log that mirrors another log, payloads hold whole batches. The search for the next valid
+/// batch after damage must skip these embedded batches.
 #[test]
 fn batches_inside_a_damaged_payload_are_not_counted() {
     let mut segment = Segment::new(0, 0, &[1]);
@@ -377,8 +379,8 @@ fn a_torn_message_that_embeds_a_whole_batch_is_still_a_torn_tail() {
     }
 }
 
-/// Inserted, duplicated or missing bytes shift the later batches. The search after damage must not
-/// mistake those batches for payload content.
+/// Inserted, duplicated or missing bytes shift the later batches. The search for the next valid
+/// batch must not mistake those batches for content of the damaged batch's payloads.
 #[test]
 fn batches_shifted_by_inserted_or_missing_bytes_are_still_read() {
     let segment = Segment::new(0, 0, &[2, 3, 2, 1, 2]);
@@ -422,15 +424,16 @@ fn batches_shifted_by_inserted_or_missing_bytes_are_still_read() {
         ),
         ("a few bytes, and damage behind", put_and_damage_the_fourth(&[0xA5; 9]), 4, third.start),
         ("a torn copy, and damage behind", put_and_damage_the_fourth(&torn_copy), 4, third.start),
-        // The batch after the copy does not continue the copy, but has the expected offset.
+        // A damaged copy of the first batch is inserted before the third. The third batch's offset
+        // does not follow the copy's, but it is the one that the log expects next.
         ("a torn copy of the first", put_and_damage_the_fourth(&torn_first), 4, third.start),
-        // The frames after the unusable header lead to the original batch, which has the expected
-        // offset.
+        // A copy of the third batch with a damaged header is inserted before the original. Walking
+        // the copy's frames leads to the original, which has the offset that the log expects next.
         ("a copy ahead, its header damaged", put_and_damage_the_fourth(&headless_copy), 4, {
             third.start
         }),
-        // The later batches do not reach the end of the file, so they could be embedded. They are
-        // accepted for lack of a better candidate.
+        // The valid batches after the garbage do not reach the end of the file, so they could be
+        // embedded in a payload. Reading resumes at them anyway, for lack of a better candidate.
         ("rubbish between, and a torn end", put_and_tear_the_end(&[0xA5; 400]), 4, third.start),
     ] {
         eprintln!("{name}");
@@ -469,8 +472,8 @@ fn without_a_manifest_a_timestamp_regression_is_reported_but_is_not_damage() {
 }
 
 /// The file has a fake header every 256 bytes. Each describes a long batch that fails only at its
-/// checksum, which would make the search quadratic. The search after damage must give up and report
-/// the unchecked part.
+/// checksum, so trying them all would take quadratic time. The search for the next valid batch must
+/// give up and report the unchecked part.
 #[test]
 fn a_crafted_file_exhausts_the_search_budget() {
     const HEADERS: usize = 16_384;
@@ -478,8 +481,9 @@ fn a_crafted_file_exhausts_the_search_budget() {
     let mut bytes = vec![0_u8; len];
     let mut batch_length = 0;
     for i in (0..HEADERS).rev() {
-        // The batch's only frame is 48 bytes of the next header, followed by "user headers" as long
-        // as the next batch.
+        // Each fake batch has one frame, whose 48-byte header overlaps the next fake batch header.
+        // The next batch's length is thus read as the length of the frame's user headers, which
+        // makes each batch 256 + 48 bytes longer than the next.
         batch_length = if i + 1 == HEADERS { 304 } else { 304 + batch_length };
         let at = i * 256;
         bytes[at + 8..at + 16].copy_from_slice(&(i as u64).to_le_bytes());

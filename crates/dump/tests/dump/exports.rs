@@ -40,7 +40,7 @@ fn an_export_of_several_partitions_reads_like_its_source() {
     let scratch = Scratch::new();
     let topic = write_topic(&scratch);
     let bytes = export(&[], &topic);
-    // The format has no framing, so earlier releases wrote the same bytes.
+    // An export is the plain concatenation of the batches, as in earlier releases.
     let log = |id| fs::read(topic.join(format!("partitions/{id}/{:020}.log", 0))).unwrap();
     assert!(bytes == [log(0), log(1), log(2)].concat());
     let file = scratch.file("export", &bytes);
@@ -82,7 +82,7 @@ fn an_export_with_the_name_of_a_segment_gets_a_marker_file() {
             dump(with_path(&["repair", "--apply"], path)).expect_exit(3).err.contains("export")
         );
     }
-    // Release 0.1.4 wrote no marker.
+    // Remove the marker file to simulate an export from release 0.1.4, which did not write one.
     fs::remove_file(file.with_extension("export")).unwrap();
     for command in ["show", "verify"] {
         assert!(dump(with_path(&[command], &file)).expect_exit(1).err.contains("rename it"));

@@ -153,7 +153,8 @@ fn files_that_are_not_segments_are_reported_and_ignored() {
     assert!(path_of(&files[0]).ends_with("00000000000000000000.log"));
 }
 
-/// A planted link is followed neither for a log nor, as tested here, for its index.
+/// A symbolic link in a partition directory is never followed. This test covers a link in place of
+/// an index file.
 #[test]
 fn a_link_in_a_directory_is_not_followed() {
     let scratch = Scratch::new();

@@ -12,7 +12,8 @@ use corelog_testkit::{archive, copy_at_one_moment};
 use crate::schema::assert_matches_schema;
 use crate::support::{RunOutput, Scratch, Segment, binary};
 
-/// Commands run in the scratch directory, so they print paths of this realistic length.
+/// The data directory, relative to the scratch directory in which commands run. Its length is
+/// realistic, because it affects the width of the printed tables.
 const DATA_DIR: &str = "var/lib/corelog/production";
 const PARTITION: &str = "streams/0/topics/0/partitions/0";
 const FIRST_PARTITION: PartitionId = PartitionId::new(0, 0, 0);
@@ -189,7 +190,8 @@ fn tables_with_large_offsets_fit_in_120_columns() {
     assert_no_alarm("large", &scratch, &commands, &dir);
 }
 
-/// A command sees this state if retention runs while it lists the segments.
+/// The test restores the oldest segment file after it was trimmed. A command sees the same state if
+/// retention runs while it lists the segments.
 #[test]
 fn segments_that_retention_is_deleting_are_not_a_loss() {
     let scratch = Scratch::new();
@@ -295,7 +297,8 @@ fn diff_distinguishes_retention_and_new_messages_from_a_loss() {
         }
         fs::rename(aside, log).unwrap();
     }
-    // Without its manifest, nothing shows that the log was trimmed and has not lost a file.
+    // Without the manifest, a trimmed log cannot be distinguished from one that has lost its first
+    // segment.
     let dir = scratch.path().join(DATA_DIR).join(PARTITION);
     fs::remove_file(dir.join("manifest")).unwrap();
     for paths in &levels {

@@ -1,4 +1,5 @@
-//! `hex`: the requested message is found whether intact or damaged, and invalid fields are marked.
+//! `corelog-dump hex`: the requested message is found whether intact or damaged, and invalid fields
+//! are marked.
 
 use std::fs::File;
 use std::io::Read;

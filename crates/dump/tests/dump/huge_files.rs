@@ -67,7 +67,7 @@ fn a_trailing_hole_of_a_tebibyte_is_not_read() {
     assert!(diff.out.starts_with("identical"));
 }
 
-/// The search after the damage must also be bounded.
+/// The search for a valid batch after the garbage must not scan the whole tebibyte.
 #[test]
 fn garbage_before_a_tebibyte_hole_is_reported_as_damage() {
     let scratch = Scratch::new();

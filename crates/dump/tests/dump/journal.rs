@@ -41,7 +41,8 @@ impl Journal {
         Journal { head, bytes: vec![0; RING_START + RING_BYTES as usize], end: 0 }
     }
 
-    /// Appends a group with one record. The group's header carries the head's current `synced`.
+    /// Appends a group (one journal write) with one record. The group's header stores
+    /// `self.head.synced` as the position up to which the journal was synced.
     fn push(&mut self, incarnation: u64, batch: &[u8]) {
         let header = BatchHeader::parse(batch).unwrap();
         let record = self.head.record_header(self.end + 28, incarnation, &header);
@@ -254,8 +255,9 @@ fn one_valid_head_slot_suffices_and_losing_both_is_a_fault() {
 
 #[test]
 fn a_locked_journal_tolerates_writes_in_flight_but_not_corruption() {
-    // Simulate a racing read: the last group records the sync of an earlier group that was read
-    // before it was written.
+    // Simulate a read that races with the engine: group 2 looks damaged because it was read before
+    // its write completed, while the last group, which was read later, states that group 2 was
+    // synced.
     let mut data = Fixture::new(2);
     data.journal.flip(2, 3);
     data.journal.head.synced = 5 * 4096;
@@ -416,7 +418,8 @@ fn repair_is_refused_until_the_journal_is_replayed() {
     let refusal = corelog_dump::repair(log.parent().unwrap(), true).unwrap_err();
     assert!(refusal.contains("4 of its batches are in the journal"), "{refusal}");
     assert!(fs::read(&log).unwrap() == torn.bytes);
-    // Only the record of another partition is left.
+    // Advance the journal's start past this partition's four records, as if they had been drained.
+    // Only the record of another partition remains.
     data.journal.head.start = 4 * 4096;
     data.write_journal();
     data.run(&["repair", "--apply"], "", 0);

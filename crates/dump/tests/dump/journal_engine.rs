@@ -167,8 +167,8 @@ fn follow_prints_each_message_once_while_a_journal_starts_wraps_and_is_replaced(
         engine.close_blocking().unwrap();
         engine = open(&scratch);
         let client = engine.client();
-        // The ring holds 48 writes, so the series of 110 overtakes the reader. Large batches bypass
-        // the journal and roll the segment.
+        // The journal ring holds 48 writes, so the 110 appends overwrite records that the suspended
+        // follower has not read. The large batches bypass the journal and roll the segment.
         for sizes in [&[5][..], &[5; 30], &[5; 30], &[5; 110], &[5], &[5, 600_000, 600_000, 5]] {
             follower.while_stopped(|| {
                 sizes.iter().for_each(|it| append_to_partition(&client, 0, *it, Ack::Written))

@@ -34,8 +34,9 @@ fn a_locked_file_is_verified_and_reported_as_held() {
     wait_until_unlocked(&path);
 }
 
-/// The tail of a locked file is read again, starting in the middle of the log. That read must
-/// expect the next offset, not the segment's first offset.
+/// Damage in a locked file may be a write in progress, so `verify` reads the tail again. That
+/// second read must expect the offset after the last valid batch. If it expected the segment's
+/// first offset, it would accept the duplicated batches.
 #[test]
 fn rereading_a_locked_tail_expects_the_next_offset() {
     let scratch = Scratch::new();

@@ -63,8 +63,8 @@ fn segments_before_the_marks_segment_are_durable_and_later_ones_are_not() {
         verify(&scratch.path().join("p"), code).iter().map(|r| r["verdict"].clone()).collect()
     };
     assert_eq!(verdicts(0), ["clean", "clean", "clean"]);
-    // When the first file is named alone, no batch follows its damage, but the mark is in a later
-    // segment.
+    // When only the first file is verified, no batch follows its damage, so it looks torn. It is
+    // corrupt nevertheless, because the durable mark is in a later segment.
     let mut torn = first.clone();
     torn.bytes.truncate(first.bytes.len() - 1);
     let path = torn.write(&scratch, "p");
@@ -220,7 +220,8 @@ fn leftover_segments_below_the_first_retained_offset_are_reported_but_not_damage
     assert_eq!(files[1]["findings"], json!([]));
 }
 
-/// Recovery refuses both cases: a mark inside a batch, and an engine's timestamp that goes back.
+/// Recovery refuses both cases: a durable mark inside a batch, and a decreasing base timestamp in
+/// batches that the engine wrote.
 #[test]
 fn a_mark_inside_a_batch_or_a_timestamp_regression_above_it_is_corruption() {
     let scratch = Scratch::new();
@@ -231,8 +232,8 @@ fn a_mark_inside_a_batch_or_a_timestamp_regression_above_it_is_corruption() {
     let path = segment.write(&scratch, "p");
     let second = segment.batches[1].clone();
     for (mark, verdict, fault) in [
-        // Batches below the mark may have been adopted from the reference server, whose clock may
-        // go back.
+        // Batches below the mark may have been written by an Iggy server, whose timestamps can
+        // decrease.
         (segment.bytes.len(), "clean", None),
         (segment.batches[3].start, "clean", None),
         (second.end, "corrupt", Some(("base_timestamp", second.end))),

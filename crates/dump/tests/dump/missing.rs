@@ -106,7 +106,8 @@ fn a_loss_is_labelled_accepted_only_when_all_of_it_is_accepted() {
 #[test]
 fn a_closed_pipe_does_not_hide_damage() {
     let scratch = Scratch::new();
-    // The output fills its buffer before the damage is reached.
+    // With this many partitions, the command flushes its output buffer, and so finds the pipe
+    // closed, before it reaches the damaged last partition.
     for id in 0..600 {
         Segment::new(id, 0, &[1]).write(&scratch, &format!("partitions/{id}"));
     }

@@ -79,7 +79,8 @@ fn a_topic_is_selected_by_the_name_that_ls_prints() {
     catalog.rename_stream("lab", "a/b").wait().unwrap();
     assert_eq!(selected("a/b/runs"), "100 101");
     assert_eq!(selected(r#""a/b"/runs"#), "100 101");
-    // A topic's own name takes precedence.
+    // A topic that is literally named "shop/orders" takes precedence over topic "orders" of stream
+    // "shop".
     catalog.create_topic("a/b", "shop/orders", TopicConfig::default()).wait().unwrap();
     assert_eq!(selected("shop/orders"), "");
     assert_eq!(selected("shop/orders --stream shop"), "000 001");

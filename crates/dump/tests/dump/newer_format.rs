@@ -1,4 +1,5 @@
-//! A batch with a valid producer section is reported as a newer format, and is never repaired.
+//! A batch whose header has valid idempotent-producer fields is reported as a newer format, and is
+//! never repaired.
 
 use std::fs;
 
@@ -6,7 +7,8 @@ use corelog_format::checksum::xxh3;
 
 use crate::support::{Scratch, Segment, dump, with_path};
 
-/// Two plain batches, and a third with a producer section.
+/// Two plain batches, and a third whose header has the idempotent-producer fields of a newer
+/// format.
 fn segment_with_producer_section() -> Segment {
     let mut segment = Segment::new(0, 0, &[1, 1, 1]);
     let last = &mut segment.bytes[segment.batches[2].clone()];

@@ -95,7 +95,8 @@ fn standard_output_may_not_be_an_input_or_a_file_of_a_partition() {
             assert!(fs::read(to).unwrap() == segment.bytes);
         }
     }
-    // The shell has created this file already, and the engine ignores it.
+    // Redirecting to a file with an unreserved name causes only a warning: the shell has already
+    // created the file, and the engine ignores it.
     let output = appending("verify", &log, &other.with_file_name("report.txt"));
     assert!(output.status.success() && output.stderr.starts_with(b"corelog-dump: warning"));
 }

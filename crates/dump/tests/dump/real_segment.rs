@@ -1,4 +1,4 @@
-//! Tests on the intact segment that was recorded from the reference server.
+//! Tests on an intact segment that an Iggy server wrote.
 
 use std::ffi::OsStr;
 

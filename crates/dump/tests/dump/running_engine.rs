@@ -13,7 +13,7 @@ use crate::diff::{GAPPED_LOG_END, store_manifest};
 use crate::support::{Scratch, Segment, binary, dump};
 
 const SEGMENT_BYTES: u64 = 1 << 20;
-/// Retention deletes the oldest segment beyond six.
+/// Retention deletes the oldest segment once the topic is larger than six segments.
 const TOPIC_BYTES: u64 = 6 * SEGMENT_BYTES;
 /// About seventy single-message batches of this size fill a segment.
 const PAYLOAD_BYTES: usize = 15_000;
@@ -72,7 +72,6 @@ fn no_command_fails_while_an_engine_rolls_segments() {
     let (mut runs, mut failed) = (0, BTreeMap::new());
     let messages = std::thread::scope(|scope| {
         let appender = scope.spawn(|| append_until_stopped(&client, &stop));
-        // A segment is named after the offset of its first message.
         let rolls = || dump(["ls", "--wide", dir]).out.matches(".log").count() as u64;
         until("three segments", rolls, |segments| *segments >= 3);
         let first = newest_segment_offset(dir);
@@ -125,7 +124,8 @@ fn newest_segment_offset(dir: &str) -> u64 {
 fn partitions_that_are_deleted_during_verification_are_not_damage() {
     let scratch = Scratch::new();
     let topics = scratch.path().join("topics");
-    // Their reports exceed the output buffer, so the command blocks between two partitions.
+    // The reports for these partitions exceed the command's output buffer, so it blocks on the
+    // unread pipe between two partitions.
     for dir in (0..6).map(|id| topics.join(format!("{id}/partitions/0"))) {
         std::fs::create_dir_all(&dir).unwrap();
         for base in 0..GAPPED_LOG_END {

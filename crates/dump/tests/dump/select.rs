@@ -196,9 +196,9 @@ fn damage_is_reported_once_in_reverse_order() {
     assert_eq!(ran.err.matches("damage at").count(), 1, "{ran:?}");
 }
 
-/// A log of 41 batches, one of which has whole batches in a payload, as when it mirrors another
-/// log. Their offsets lead up to the log's next batch. `embedded_entries` are index entries that
-/// point to them.
+/// A log of 41 batches, one of which has whole batches embedded in a payload, as when it mirrors
+/// another log. The offsets of the embedded batches end where those of the next real batch begin.
+/// `entries_for_embedded_batches` are incorrect index entries that point to the embedded batches.
 struct MirrorLog {
     segment: Segment,
     embedded_entries: Vec<IndexEntry>,
@@ -216,8 +216,8 @@ impl MirrorLog {
             let payloads = [b"not".to_vec(), b"this".to_vec(), b"log".to_vec()];
             chain.extend_from_slice(&batch(5, outer - 8 + 3 * number, time + number, &payloads));
         }
-        // The last embedded batch ends where the outer batch ends, so the log appears to continue
-        // it.
+        // The last embedded batch ends where the outer batch ends, so the next real batch appears
+        // to follow the embedded one.
         let position = segment.bytes.len();
         segment.push(5, &[b"x".to_vec(), b"y".to_vec(), b"z".to_vec(), chain.clone()]);
         let inside = segment.bytes.len() - chain.len();
@@ -323,8 +323,9 @@ fn build_queries(segment: &Segment) -> Vec<Vec<String>> {
     queries
 }
 
-/// The reference server's clock may go back. So its index is not used for time lookups, and the
-/// scan does not stop at a batch that is later than the requested range.
+/// An Iggy server's timestamps can decrease. For a log that it may have written, the index is
+/// therefore not used for time lookups, and the scan does not stop at a batch that is later than
+/// the requested range.
 #[test]
 fn the_time_filter_finds_batches_with_unordered_timestamps() {
     let scratch = Scratch::new();

@@ -114,7 +114,8 @@ fn memory_does_not_grow_with_the_file() {
 #[test]
 fn tail_prints_the_last_selected_messages_of_all_partitions_oldest_first() {
     let scratch = Scratch::new();
-    // Timestamps rise with the offsets, so the partitions alternate.
+    // `Segment::new` derives timestamps from the base offset, so in time order the batches belong
+    // to partition 0, then 1, then 0.
     for (id, base, count) in [(0, 0, 6), (1, 2, 2), (0, 6, 2)] {
         Segment::new(id, base, &[count]).write(&scratch, &format!("partitions/{id}"));
     }

@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use crate::support::{Scratch, Segment, dump, recorded_partition};
 
 /// Runs `corelog-dump ARGS` and compares its standard output, standard error and exit code with the
-/// snapshot `name`. The argument `REAL` is replaced by the recorded partition, and `OURS` by the
-/// path `ours`.
+/// snapshot `name`. The argument `REAL` is replaced by the path of the partition that Iggy wrote,
+/// and `OURS` by `generated_dir`.
 fn assert_snapshot(name: &str, ours: &Path, args: &[&str]) {
     let real = recorded_partition();
     let substitute = |arg: &&str| match *arg {

@@ -250,12 +250,12 @@ fn payload(i: u32, count: u32) -> Vec<u8> {
     (0..len).map(|b| (b.wrapping_mul(2_654_435_761).wrapping_add(i) >> 13) as u8 | 1).collect()
 }
 
-/// The path of the partition that was recorded from the reference server.
+/// The path of the checked-in partition that an Iggy server wrote.
 pub(crate) fn recorded_partition() -> PathBuf {
     vectors_dir().join("iggy-0.11/partition-0")
 }
 
-/// The bytes of the recorded partition's log.
+/// The content of the log file in [`iggy_fixture_partition`].
 pub(crate) fn recorded_log() -> Vec<u8> {
     fs::read(recorded_partition().join(segment_file_name(0))).expect("the recorded segment")
 }

@@ -79,7 +79,8 @@ fn a_consumer_groups_lag_includes_every_partition_of_its_topic() {
         let (scratch, engine) = populated_engine(has_journal);
         let (client, catalog) = (engine.client(), engine.client().catalog());
         (0..4).for_each(|_| append(&engine, 1, "x"));
-        // With a journal, this partition and this topic have no directory.
+        // With a journal, a partition has no directory until it is used, so the partition and the
+        // topic that are added here have none.
         catalog.add_partitions(0, 0, 1).wait().unwrap();
         catalog.create_topic("shop", "unused", TopicConfig::default()).wait().unwrap();
         for (topic, group) in [("orders", "billing"), ("orders", "new"), ("unused", "idle")] {

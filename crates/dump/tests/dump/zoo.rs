@@ -1,5 +1,5 @@
-//! A collection ("zoo") of damaged partitions, one for each kind of damage. The tests compare the
-//! output of `verify --json` with `zoo.txt`, and check the invariants of every repair.
+//! A collection of damaged partitions, one for each kind of damage. The tests compare the output of
+//! `verify --json` with the snapshot in `zoo.txt`, and check the invariants of every repair.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -347,8 +347,8 @@ fn repairs_keep_readable_batches_and_leave_only_gaps() {
         let again = dump(["repair", path]).expect_exit(0);
         assert!(again.out.contains("nothing to repair"), "{name}: {again:?}");
         let after = verify_report(&scratch);
-        // The count may change where batches are duplicated, or where whole files overlap or are
-        // swapped.
+        // The number of readable batches may change where batches are duplicated, or where whole
+        // files overlap or are swapped.
         let twice =
             ["duplicate/", "swapped/", "overlap/"].iter().any(|kind| name.starts_with(kind));
         assert!(

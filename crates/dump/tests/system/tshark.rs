@@ -19,7 +19,7 @@ struct Exchange {
     reply: Vec<u8>,
 }
 
-/// Exchanges of a real client with the reference server.
+/// Returns the requests and replies that were recorded between a real client and an Iggy server.
 fn exchanges() -> Vec<Exchange> {
     let unhex = |value: &Value| -> Vec<u8> {
         let text = value.as_str().expect("hex").as_bytes();
