@@ -1,5 +1,5 @@
-//! The checker: opens a data directory with the engine, reads everything, and checks it against a
-//! history.
+//! The checker: opens a data directory with the engine, reads everything, and checks it against the
+//! recorded history of submissions and acknowledgements.
 
 use std::fmt;
 use std::path::Path;
@@ -26,8 +26,8 @@ const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(2);
 /// How the checker opens the engine, and what it checks in addition to reading everything.
 #[derive(Debug, Clone, Copy)]
 pub struct CheckOptions {
-    /// How the engine is opened. With lazy opening, only [`damage::install_subscriber`] reveals
-    /// what recovery found.
+    /// How the engine is opened. The startup report omits lazily opened partitions, so damage in
+    /// them is detected only if [`damage_events::install_subscriber`] was called.
     pub setup: Setup,
     /// Whether to append a durable batch to each partition and read it back.
     pub check_appends: bool,
@@ -139,7 +139,8 @@ pub fn check_directory_with_progress(
             let violation = history.violation("a clean startup after a clean shutdown", found);
             return Err(Violation { partition: Some(*id), ..violation });
         }
-        // By now the history has every batch's offset and timestamp, and rejects any difference.
+        // The first pass recorded every batch's offset and timestamp in the history, so this second
+        // pass fails if reopening changed any of them.
         for id in &served {
             check_partition(history, &engine.client(), *id)?;
         }
@@ -199,7 +200,8 @@ fn served_partitions(history: &History, client: &Client) -> Result<Vec<Partition
     Ok(served)
 }
 
-/// Takes a snapshot of the operator's stream and checks it against the history.
+/// Takes a snapshot of the stream that the simulated operator changes, and checks it against the
+/// history.
 fn check_operator_stream(history: &mut History, client: &Client) -> Result<(), Violation> {
     let expected = "a state consistent with the changes made";
     let found = read_snapshot(client, history.generator())

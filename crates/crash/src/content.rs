@@ -11,8 +11,8 @@ use corelog_format::{
 };
 use corelog_io::sim::Rng;
 
-/// The default maximum size of a batch. It exceeds the save thresholds of the small topics, and is
-/// a large part of the smallest segment (1 MiB).
+/// The default maximum size of a batch. One such batch is enough to trigger a write in the topics
+/// with low write thresholds, and fills a large part of the smallest segment (1 MiB).
 const DEFAULT_MAX_BATCH_BYTES: usize = 300 << 10;
 /// The earliest origin timestamp of any message, in microseconds since the Unix epoch.
 const ORIGIN_US: u64 = 1_700_000_000_000_000;

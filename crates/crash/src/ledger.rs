@@ -91,7 +91,7 @@ pub enum Event {
         /// The offset after the last message that was served.
         end: u64,
     },
-    /// The operator is about to request a change.
+    /// The simulated operator is about to request an administrative change.
     Changing(Change),
     /// The operator's change was acknowledged.
     Changed {
@@ -103,8 +103,8 @@ pub enum Event {
     /// A snapshot of the operator's stream after startup, before this run has changed it. It is
     /// checked against the history.
     StreamObserved(StreamSnapshot),
-    /// A snapshot of the operator's stream that was exported from another history. It replaces the
-    /// model's state without a check.
+    /// A snapshot of the simulated operator's stream, exported from another process's `History`.
+    /// The history that records this event accepts the snapshot as its state without checking it.
     StreamImported(StreamSnapshot),
     /// An increase of the journal counters. It is only used for statistics.
     Journaled(JournalStats),

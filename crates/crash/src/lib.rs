@@ -12,9 +12,10 @@
 //! | [`changes`] | a workload that changes topics, stores offsets and deletes segments, and snapshots of the result |
 //! | [`checker`] | opens a data directory, reads everything and checks it against a history |
 //!
-//! The harnesses are [`kill`], [`power`], [`hostile`] and [`rot`]. All of them run on any
-//! [`runtime`]. With `--journal`, each engine start uses a random [`setup`], and any event that
-//! reports [`damage`] is a failure too.
+//! The harnesses are [`kill`] (process kills), [`power`] (power cuts), [`hostile`] (a faulty disk)
+//! and [`rot`] (bit rot). All of them run on any [`runtime`]. With `--journal`, each engine start
+//! uses random options from [`setup`], and any damage that [`damage_events`] captures is a failure
+//! too.
 #![forbid(unsafe_code)]
 
 pub mod changes;

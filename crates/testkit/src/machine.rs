@@ -6,7 +6,8 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
 
-/// Set in the program that runs in its own mount namespace.
+/// The environment variable that tells the re-executed program that it already has its own mount
+/// namespace.
 const IN_NAMESPACE_ENV: &str = "CORELOG_POWERCUT_APART";
 
 /// A failure of the test environment, which implies nothing about the engine.

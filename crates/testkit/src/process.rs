@@ -6,8 +6,9 @@ use std::process::Command;
 /// Set in the process that [`runs_alone`] starts.
 const IS_CHILD_ENV: &str = "CORELOG_TEST_ALONE";
 
-/// Runs the test with the full path `name` alone in a new process. Returns true in that process, and
-/// false in the caller's after the test has passed.
+/// Runs the test with the full path `test_name` alone in a child process. Returns true in the
+/// child, which should then run the test's body. Returns false in the parent, once the child has
+/// passed.
 ///
 /// # Panics
 /// If the test fails or does not exist.

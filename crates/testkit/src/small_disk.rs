@@ -24,8 +24,8 @@ impl Mounted {
         self.mounts.push((point.to_owned(), command.iter().map(ToString::to_string).collect()));
     }
 
-    /// Unmounts everything and mounts it again, which replays the journal. Waits for files that the
-    /// kernel has not closed yet.
+    /// Unmounts everything and mounts it again, which replays the file system's journal. Waits for
+    /// files that the kernel has not closed yet.
     pub fn remount(&self) {
         for (point, _) in self.mounts.iter().rev() {
             let unmount = || rustix::mount::unmount(point, UnmountFlags::empty());

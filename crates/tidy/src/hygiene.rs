@@ -48,8 +48,8 @@ const REGISTRY_HOSTS: &[&str] = &[
 
 /// Reports machine-specific paths and registry hosts.
 pub(crate) fn machine_paths_and_hosts(path: &str, text: &str) -> Vec<Finding> {
-    // A folder in the repository may have such a name, so only a match at the start of a path
-    // counts.
+    // A relative path may contain a folder called `tmp` or `work`, so a match counts only at the
+    // start of a path.
     let inner = |c: char| c.is_alphanumeric() || matches!(c, '_' | '-' | '.' | '}' | ')' | '>');
     let mut findings = Vec::new();
     for (i, line) in text.lines().enumerate() {

@@ -8,7 +8,7 @@ use crate::source::{Source, starts_with_pattern};
 const FILE_LENGTH_READERS: &[&str] = &[
     "recover/",             // determines the logical end of the data, which is not known yet
     "consumers/file.rs",    // bounds the read of a table that has its own length and checksum
-    "dir/quarantine.rs",    // compares a copy, which is not preallocated
+    "dir/quarantine.rs",    // compares a quarantined copy, which is not preallocated
     "journal/recovered.rs", // bounds the read of the journal, whose records show where it ends
     "partition/sealed.rs",  // the size of a sealed segment, for retention
     "resources/scheduler/file.rs", // only forwards the call for the other listed modules

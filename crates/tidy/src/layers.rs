@@ -80,7 +80,8 @@ pub(crate) const LAYERED_CRATES: &[(&str, &[&str])] = &[
     ),
 ];
 
-/// Reports every path in the crate at `src` that leads to a higher layer, and an outdated `order`.
+/// Reports every use of a higher layer in the crate at `src`. Also reports modules in `order` that
+/// do not exist, and module folders that `order` omits.
 pub(crate) fn check(src: &str, order: &[&str], sources: &[Source]) -> Vec<Finding> {
     let files: Vec<_> = sources
         .iter()
@@ -89,7 +90,7 @@ pub(crate) fn check(src: &str, order: &[&str], sources: &[Source]) -> Vec<Findin
         .collect();
     let lib = files.iter().find(|(file, _)| *file == "lib");
     let exports = lib.map(|(_, lib)| reexports(lib)).unwrap_or_default();
-    // `None`, the base, sorts below every listed layer.
+    // An unlisted module has the layer `None`, which sorts below every listed layer.
     let layer = |module: &str| order.iter().position(|listed| *listed == module);
     let mut findings = Vec::new();
     for module in order
@@ -136,8 +137,8 @@ fn reexports(lib: &Source) -> HashMap<String, String> {
     exports
 }
 
-/// The first segment after the crate root in every path that starts there, either with `crate` or
-/// with `depth` times `super`. A `{..}` group yields one segment for each of its entries.
+/// Returns `x` for every path `crate::x`, and for every path that reaches the crate root through
+/// `depth` repetitions of `super::`. A group such as `crate::{x, y}` yields each of its entries.
 fn crate_root_segments<'a>(tokens: &[Token<'a>], depth: usize) -> Vec<Token<'a>> {
     let supers = vec!["super : :"; depth].join(" ");
     let mut names = Vec::new();

@@ -272,7 +272,8 @@ impl<'a> Operator<'a> {
         let end = if sync { marks.durable() } else { marks.appended() };
         let consumer_id = self.random.below(u64::from(CONSUMER_COUNT)) as u32;
         let level = self.random.pick(&[Ack::Appended, Ack::Written, Ack::Durable]);
-        // Usually store an offset near the end, so that it does not prevent trimming.
+        // Usually store an offset near the log's end. A trim keeps the messages after the lowest
+        // stored offset, so a low offset would prevent trimming.
         let max_distance = if self.random.once_in(12) { end } else { end.min(8) };
         let offset = (end > 0 && !self.random.once_in(5))
             .then(|| end - 1 - self.random.below(max_distance.max(1)).min(end - 1));

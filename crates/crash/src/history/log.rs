@@ -29,8 +29,9 @@ struct Submission {
     order: u64,
     level: Ack,
     state: BatchState,
-    /// An exclusive upper bound for the batch's offset, if it is stored: the log's end after the
-    /// first recovery that followed the submission.
+    /// An exclusive upper bound for the batch's offset. It is set to the log's end at the first
+    /// recovery after the submission, because a batch that survived the crash must lie below that
+    /// end. Until then it is `u64::MAX`.
     offset_limit: u64,
 }
 

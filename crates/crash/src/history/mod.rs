@@ -18,8 +18,8 @@
 //! each partition gets an [`Event::Recovered`]; the next run then continues, and a later
 //! verification covers both runs.
 //!
-//! A history is cheap to clone, so each of several images of one crash can be checked with its own
-//! clone.
+//! A history is cheap to clone. If one crash can leave several different disk images, each can
+//! therefore be checked with its own clone.
 
 mod log;
 mod stream_model;
@@ -89,7 +89,7 @@ impl History {
         History { generator, replay_command, round: 0, logs, stream_model }
     }
 
-    /// Sets the command for reproducing the run that later violation reports include.
+    /// Sets the command that reproduces the run. Later violation reports include it.
     pub fn set_replay_command(&mut self, replay: impl Into<String>) {
         self.replay_command = replay.into();
     }

@@ -27,8 +27,9 @@ pub(super) struct StreamModel {
     topics: Topics,
     /// The requests that have not been acknowledged, in order.
     unacknowledged: VecDeque<Request>,
-    /// The level that a batch must have reached to be guaranteed to survive the crashes since the
-    /// last snapshot, or `None` if there was no crash.
+    /// The lowest acknowledgement level that guarantees that a batch has survived the crashes since
+    /// the last snapshot: `Written` after a kill, `Durable` after a power cut. `None` if there was
+    /// no crash.
     surviving_level: Option<Ack>,
 }
 
@@ -184,7 +185,8 @@ impl StreamModel {
                     self.adopt_snapshot(found);
                     return Ok(());
                 }
-                // Report the closest candidate: prefer one that differs only within a partition.
+                // If no candidate state matches, the closest mismatch is reported. One within a
+                // partition is closer than one in the list of topics.
                 Err((partition_id, fault)) => {
                     if violation.as_ref().is_none_or(|(at, _): &StreamViolation| at.is_none()) {
                         violation = Some((partition_id, fault));

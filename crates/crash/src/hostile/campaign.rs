@@ -246,7 +246,8 @@ impl<'a> Round<'a> {
             summary.add(counts);
             done = done.and_then(|()| self.check_error_messages(&counters.messages()));
         }
-        // Report the traffic's error first: a worker that stopped early has the root cause.
+        // Report a violation from the worker threads before the error in `done`. A worker exits
+        // when it finds a violation, which then also shows up as a lack of progress.
         let stopped = running.traffic.stop();
         let partition_histories = stopped.map_err(|violation| violation.to_string())?;
         done?;
@@ -324,7 +325,8 @@ impl<'a> Round<'a> {
             summary.faulty_startups_and_shutdowns += 1;
             let opened = builder.clone().open();
             if let (Ok(engine), true) = (&opened, self.setup.lazy) {
-                // The first request opens a partition. `verify_recovery` checks the outcome.
+                // With lazy opening, a partition is opened by its first request, so send one while
+                // the faults are active. `verify_recovery` checks the outcome.
                 known.iter().for_each(|(id, _)| drop(engine.client().watermarks_blocking(*id)));
             }
             self.disk.end();
@@ -376,7 +378,7 @@ impl<'a> Round<'a> {
                 reopen(*id)?;
             }
         }
-        // A lazy startup has no reports, so query each partition.
+        // A lazy startup does not report which partitions failed to open, so query each one.
         for (id, _) in
             partition_histories.iter().filter(|_| self.setup.lazy && self.was_opened_during_faults)
         {
@@ -450,7 +452,7 @@ impl RunningTraffic {
     }
 
     /// Waits until every partition has served polls and acknowledged appends of all levels since
-    /// the counts in `then`.
+    /// the `baseline` counts were taken.
     fn wait_for_progress(&self, then: &[TrafficCounts]) -> Result<(), String> {
         let deadline = Instant::now() + PROGRESS_TIMEOUT;
         loop {

@@ -67,8 +67,8 @@ const JOURNAL_REPLACEMENT_ERRORS: &[(Op, i32)] = {
     use libc::{EIO, ENOSPC};
     &[(Op::Unlink, EIO), (Op::Create, ENOSPC), (Op::Allocate, ENOSPC), (Op::Write, EIO)]
 };
-/// How long log writes hang in order to stall a journal. It is longer than a full journal waits for
-/// a drain.
+/// How long segment writes hang in order to block the draining of a journal. It exceeds the time
+/// for which a full journal waits for a drain to free space.
 const JOURNAL_STALL_DURATION: Duration = Duration::from_millis(4_500);
 
 /// Generates faults for a running engine with journals. Half of the periods affect the journals
@@ -119,15 +119,15 @@ pub(super) fn random_running_faults(random: &mut Rng) -> FaultPeriod {
     let count = random.pick(&[1, 1, 1, 2, 2, 3, 4]);
     let rules: Vec<Rule> = (0..count).map(|_| random_rule(random)).collect();
     let duration = Duration::from_millis(random.pick(&[1, 10, 50, 200, 500, 1_500]));
-    // Do not reopen under faults that hide data: recovery would keep the unreadable data and
-    // continue after it, leaving an offset gap.
+    // Do not reopen partitions while faults make files unreadable: recovery would treat the
+    // unreadable data as damaged and continue the log after it, leaving an offset gap.
     let hides_data = |rule: &Rule| matches!(rule.op, Op::Read | Op::Open | Op::List | Op::Lookup);
     let allows_reopen = random.once_in(2) && !rules.iter().any(hides_data);
     FaultPeriod { rules, duration, allows_reopen }
 }
 
-/// Generates faults for a startup. It omits hangs, and faults that hide data, which recovery would
-/// report as damage.
+/// Generates faults for a startup. It omits hangs. It also omits faults in reading, opening and
+/// listing files, because recovery would report the unreadable data as damage.
 pub(super) fn random_startup_faults(random: &mut Rng) -> FaultPeriod {
     loop {
         let mut period = random_running_faults(random);

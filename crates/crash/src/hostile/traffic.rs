@@ -21,8 +21,8 @@ const LEVELS: [Ack; 3] = [Ack::Appended, Ack::Written, Ack::Durable];
 /// The pause after an error or an empty poll.
 const RETRY_DELAY: Duration = Duration::from_millis(2);
 
-/// How long to wait for a drain. It is longer than any fault period plus the retry of a drain after
-/// it.
+/// How long to wait for a drain. It is long enough for the longest fault period to end and for the
+/// engine to retry the drain afterwards.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The live counters and error messages of one partition's producer and consumer.
@@ -58,7 +58,7 @@ pub struct TrafficCounts {
 }
 
 impl TrafficCounts {
-    /// Returns the increase of each count since `then`.
+    /// Returns the increase of each count since `baseline`.
     #[must_use]
     pub fn since(&self, then: &TrafficCounts) -> TrafficCounts {
         TrafficCounts {
@@ -72,7 +72,8 @@ impl TrafficCounts {
         }
     }
 
-    /// Whether at least `times` polls, and `times` appends of each level, have succeeded.
+    /// Whether polls, and appends of each acknowledgement level, have each succeeded at least
+    /// `min_successes` times.
     #[must_use]
     pub fn shows_progress(&self, times: u64) -> bool {
         self.acked.iter().all(|acked| *acked >= times) && self.polls >= times
@@ -138,8 +139,9 @@ pub struct Traffic {
 }
 
 impl Traffic {
-    /// Starts the threads, which continue `histories` (one per partition). `run_number` must not
-    /// have been used with these histories before.
+    /// Starts the threads, which record their events in `histories` (one per partition).
+    /// `run_number` is part of each batch's key, so it must not have been used with these histories
+    /// before.
     #[must_use]
     pub fn start(
         client: &Client,

@@ -26,7 +26,8 @@ const ROUNDS_PER_DIRECTORY: u64 = 8;
 /// The configuration of a kill campaign.
 #[derive(Debug, Clone)]
 pub struct Campaign {
-    /// The program that runs each writer process (a [`WriterRun`]), as `exe life ARGUMENTS`.
+    /// The program that runs each writer process (a [`WriterRun`]). It is started with its internal
+    /// subcommand, `life`.
     pub exe: PathBuf,
     /// The parent of the data directory. Its contents are kept after a violation.
     pub dir: PathBuf,

@@ -1,14 +1,14 @@
 //! The kill harness: repeatedly kills a writer process at a random moment, on the same data
 //! directory.
 //!
-//! ```text
-//! campaign     runs rounds from a seed, collects statistics, keeps the files of a failure
-//!   plan       one round: its runs, and the moment at which each is killed
-//!   supervisor starts a writer process, reads its ledger, kills it at that moment
-//!   writer     that process: opens the engine, runs producers and a reader, may shut down
-//!   checker    checks the recovered data against all acknowledgements so far
-//! once         another campaign: a writer that stores each batch once with conditional appends
-//! ```
+//! | module | purpose |
+//! | --- | --- |
+//! | `campaign` | runs rounds from a seed, collects statistics and keeps the files of a failure |
+//! | `plan` | the writer runs of one round, and the moment at which each is killed |
+//! | `supervisor` | starts a writer process, reads its ledger and kills it at the planned moment |
+//! | `writer` | the writer process: opens the engine, runs producers and a reader, and may shut down |
+//! | `crate::checker` | checks the recovered data against all acknowledgements so far |
+//! | `conditional_append` | a separate campaign, which checks that repeated conditional appends store each batch once |
 //!
 //! A directory is used for a few rounds, then replaced by an empty one with the next seed. A
 //! failure can therefore be replayed in a few rounds from its directory's seed.
@@ -40,8 +40,9 @@ fn generator_for_seed(seed: u64, journal: bool) -> BatchGenerator {
     if journal { generator_for_journals(seed) } else { BatchGenerator::new(seed) }
 }
 
-/// Returns one topic for each write mode: plain, `enforce_fsync`, and low save thresholds. All have
-/// the smallest segment size, so that segments roll often.
+/// Returns three topics: one with default write options, one with `enforce_fsync`, and one that
+/// writes after only a few buffered messages. All have the smallest segment size, so that segments
+/// roll often.
 fn topics(partitions: u32) -> [(u32, TopicConfig); 3] {
     let plain = TopicConfig { partitions, segment_bytes: 1 << 20, ..TopicConfig::default() };
     let synced = TopicConfig { enforce_fsync: true, ..plain.clone() };

@@ -72,14 +72,15 @@ impl RoundPlan {
         RoundPlan { runs, reopen_setup, checker_setup: Setup::plain(shards) }
     }
 
-    /// Generates the same round with a random setup for each startup.
+    /// Like [`RoundPlan::generate`], but with a random setup, usually with journals, for each
+    /// startup.
     pub(super) fn generate_with_journal(seed: u64, round: u64) -> RoundPlan {
         let (mut plan, mut random) =
             (RoundPlan::generate(seed, round), Rng::from_words(&[seed, round, 1]));
         for run in &mut plan.runs {
             run.setup = Some(Setup::random(&mut random));
             match &mut run.kill_point {
-                // Startup also replays, removes and creates the journals.
+                // Startup takes longer, because it also replays, removes and creates the journals.
                 KillPoint::Opening(after) => *after *= 2,
                 // Run long enough for the journals to wrap around several times.
                 KillPoint::AfterAcks(acks, _) | KillPoint::Closing(acks, _) => *acks *= 3,

@@ -88,8 +88,9 @@ pub(super) fn run_blocking(number: u32, client: &Client, workload: &Workload) {
     }
 }
 
-/// Flushes the partition, which guarantees all of this thread's acknowledged appends to it. Returns
-/// `false` if the producer must stop.
+/// Flushes the partition at a random acknowledgement level, and records in the ledger that this
+/// thread's acknowledged appends to it have reached that level. Returns `false` if the producer
+/// must stop.
 fn flush(
     random: &mut Rng,
     client: &Client,

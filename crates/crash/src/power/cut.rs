@@ -95,7 +95,9 @@ impl PowerCut {
             // Each write takes effect at a random moment between its submission and its completion.
             writes.sort_by_cached_key(|write| {
                 let until = write.completed.unwrap_or(self.position);
-                // Count in half entries, so that a completion sorts before the next submission.
+                // The trace indices are doubled, so that the random moment can also fall between
+                // two entries. It always precedes the write's completion, and so any write
+                // submitted after that.
                 2 * write.submitted as u64 + random.below(2 * (until - write.submitted) as u64)
             });
         }
@@ -119,7 +121,8 @@ struct WriteFilter {
     pattern: LossPattern,
     /// The probability, in per cent, that a write or a piece of a torn write survives.
     kept_percent: u64,
-    /// The index of the write that `Prefix`, `AllButOne` and `One` refer to.
+    /// The index of the only write that `KeepOne` keeps, the only one that `KeepAllButOne` loses,
+    /// or the first one that `KeepPrefix` loses.
     chosen_index: u64,
     /// The index of the next unflushed write.
     next_index: u64,

@@ -11,8 +11,8 @@ use super::image::Image;
 use super::machine::{Trouble, run};
 use super::recorder::{Recorder, Recording};
 
-/// The UUID of every XFS created here. Each XFS metadata block contains its bytes, which identifies
-/// such blocks.
+/// The UUID of every XFS file system created here. XFS stores the UUID in each metadata block, so a
+/// write that contains it is recognized as metadata.
 const XFS_UUID: &str = "636f7265-6c6f-672d-706f-776572637574";
 const XFS_UUID_BYTES: &[u8; 16] = b"corelog-powercut";
 
@@ -72,7 +72,8 @@ impl FileSystem {
         let device = Device::attach(Image::new(self.device_bytes()), work, 0)?;
         let mut command = Command::new(self.mkfs());
         match self {
-            // Nothing is left for the kernel to initialize later.
+            // Disable lazy initialization, so that the kernel does not write inode tables or the
+            // journal in the background after mounting.
             FileSystem::Ext4 => command
                 .args(["-q", "-F", "-b", "4096", "-m", "0", "-J", "size=4"])
                 .args(["-E", "nodiscard,lazy_itable_init=0,lazy_journal_init=0"]),

@@ -92,8 +92,8 @@ impl WorkloadPlan {
         SyncMethod::ALL.get(turn % (SyncMethod::ALL.len() + 1)).copied()
     }
 
-    /// Returns the setups for the checker's first and second startup on an image. `image` is a
-    /// number that varies them between images.
+    /// Returns the setups for the checker's first and second startup on a disk image. `image_seed`
+    /// makes them differ between images.
     pub fn checker_setups(&self, image: u64) -> [Setup; 2] {
         let mut random = Rng::from_words(&[self.generator.seed(), 5, image]);
         match self.journal {

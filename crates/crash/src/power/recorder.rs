@@ -88,9 +88,10 @@ impl Recorder {
 
 /// Completes writes until the recorder is dropped.
 ///
-/// A write that is incomplete when a flush arrives was also incomplete when the flush was
-/// submitted, so the trace is exact in that case. However, the trace may count a write as flushed
-/// that completed while the flush was on its way to the recorder.
+/// The trace records a flush when it reaches the recorder, slightly after the kernel submitted it.
+/// A write that completes between these two moments counts as flushed, although the flush need not
+/// cover it. The opposite error cannot happen: a write that the trace shows as unflushed really was
+/// unflushed.
 fn complete_writes(recording: &Recording, waiting: &Receiver<PendingCompletion>, mut random: Rng) {
     while let Ok(first) = waiting.recv() {
         let mut completions = vec![first];

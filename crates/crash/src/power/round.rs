@@ -1,5 +1,6 @@
-//! A round runs an engine on a recorded device, cuts the power at many positions of the trace, and
-//! checks each resulting image. The check is recorded too, and is sometimes cut again.
+//! A round runs an engine on a device that records a trace of its I/O, simulates power cuts at many
+//! positions of the trace, and checks each resulting disk image. The checker's I/O is recorded too,
+//! so that a further power cut can be simulated during recovery.
 
 use std::fmt;
 use std::fs;
@@ -26,8 +27,8 @@ use crate::runtime;
 pub(super) const PROCESS_TIMEOUT: Duration = Duration::from_secs(120);
 /// A recording ends once this many bytes have been written.
 const MAX_RECORDED_BYTES: u64 = 48 << 20;
-/// The maximum number of consecutive cuts: one of the recording, and the others of the recoveries
-/// that follow.
+/// The maximum number of consecutive power cuts. The first interrupts the workload, and each
+/// further one interrupts the recovery from the previous one.
 const MAX_NESTED_CUTS: usize = 3;
 
 /// The suffix of the rerun command and of a saved failure's `about` file, if journals are used.
@@ -158,8 +159,9 @@ impl Harness {
         let case = ImageCase { seed, cuts: &cuts, image: &image, ledger: &ledger };
         let (trace, output, check_stats) = match self.check_image(plan, &case) {
             Ok(checked) => checked,
-            // In the self-test, an ignored flush can also corrupt a file. Skip such a failure: the
-            // self-test must find a lost acknowledgement.
+            // The harness's self-test ignores flushes to show that the loss of an acknowledged
+            // append is detected. Ignoring them can also cause other failures, such as a corrupt
+            // file. Skip those.
             Err(RoundError::Engine { report })
                 if self.ignored_flushes > 0 && !report.contains(LOST_ACK_MARKER) =>
             {

@@ -102,7 +102,7 @@ pub struct Write<'a> {
 }
 
 impl Write<'_> {
-    /// Whether this write completed before the flush at index `flushed`.
+    /// Whether this write completed before the flush at `flush_index` in the trace.
     pub fn is_flushed_by(&self, flushed: Option<usize>) -> bool {
         self.completed.is_some() && self.completed < flushed
     }

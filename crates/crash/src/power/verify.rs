@@ -43,8 +43,8 @@ fn check_against_ledger(
     let stats = check_directory_with_progress(&mut history, dir, checks, &mut |history| {
         print_checkpoint(history, created)
     })?;
-    // The checker appended to every existing partition, so a partition without any known batch is
-    // missing.
+    // The checker has appended a batch to every partition that exists. If the history has no batch
+    // for a partition, that partition was therefore lost.
     if created
         && let Some(id) = plan.partitions().map(|(id, _)| id).find(|id| history.known_end(*id) == 0)
     {

@@ -1,5 +1,6 @@
-//! Runs cases in rounds. Cases that damage different partitions share a round. A case that damages
-//! one of the engine's own files has a round to itself.
+//! Runs fault cases in rounds. A round damages a copy of the data directory and checks the engine
+//! on it. Cases that damage different partitions share a round. A case that damages a top-level
+//! file (the catalog, clock or lock file) has a round to itself.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -30,10 +31,10 @@ use super::working::WorkingCopy;
 
 /// A round takes about 200 ms. After this long it is considered hung.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(60);
-/// Random rounds run in cycles of this length. The last round of each cycle damages the engine's
-/// own files.
+/// The kind of fault in random rounds rotates with this period. The last round of each rotation
+/// damages a top-level file (the catalog, clock or lock file).
 const ROUNDS_PER_CYCLE: u64 = 5;
-/// This many rounds of each cycle damage a journal, if the reference directory has any.
+/// This many rounds of each rotation damage a journal, if the reference directory has any.
 const JOURNAL_ROUNDS_PER_CYCLE: u64 = 3;
 /// How many times in a row the engine opens each damaged data directory.
 const RUNS_PER_ROUND: u32 = 2;
@@ -55,10 +56,11 @@ pub struct Summary {
     pub cases: u64,
     /// The number of engine startups.
     pub startups: u64,
-    /// The number of startups that failed. This is allowed if one of the engine's own files is
+    /// The number of startups that failed. This is allowed if the catalog, clock or lock file is
     /// damaged and the error names it.
     pub failed_startups: u64,
-    /// The batches that the reference directory's writer journaled, and that the startups replayed.
+    /// The journal use of the process that wrote the reference directory, plus the batches replayed
+    /// by this campaign's startups.
     pub journal: JournalStats,
     /// The number of cases that damaged a journal.
     pub journal_cases: u64,
@@ -71,7 +73,8 @@ pub struct Summary {
 /// A failed case.
 #[derive(Debug)]
 pub struct CaseFailure {
-    /// The text that replays the case. Other cases of the same round damaged other partitions.
+    /// The `--case` argument that reproduces the failure. It omits cases of the same round that
+    /// damaged only other partitions.
     pub case: String,
     /// A description of the failure.
     pub reason: String,
@@ -140,7 +143,7 @@ impl<'a> Campaign<'a> {
                     (false, _) => corruption::random_case(reference, rng)?,
                 });
             }
-            // Random cases that do not fit into this round are simply dropped.
+            // A case is dropped if an earlier case of this round damages the same partition.
             self.run_compatible_cases(cases);
         }
         Ok(())
@@ -221,7 +224,8 @@ impl<'a> Campaign<'a> {
             let applied = case.apply(self.reference, self.working_copy.dir());
             applied.map_err(|error| harness_failure(&case.to_string(), &error))?;
         }
-        // A journal case has an expectation for every partition, so it is the round's only case.
+        // A journal fault counts as affecting every partition, so it never shares a round with
+        // another case.
         let journal_damage = round.first().and_then(|(case, _)| case.as_journal_fault());
         self.summary.journal_cases += u64::from(journal_damage.is_some());
         // Maps each partition to the case that damaged it, to attribute failures.
@@ -241,8 +245,8 @@ impl<'a> Campaign<'a> {
                 None => (all_case_names.clone(), &untouched),
             };
             let verdict = match journal_damage {
-                // A journal fault leaves the partition's own files intact, so there is no verdict
-                // to compare.
+                // A journal fault leaves the partition's own files intact, so checking them with
+                // `corelog-dump` says nothing about what the engine will serve.
                 Some(_) => DumpVerdict::Inconclusive,
                 None => dump_verdict(self.working_copy.dir(), partition),
             };
@@ -317,8 +321,8 @@ impl<'a> Campaign<'a> {
             );
             result.map_err(|why| failed(case, format!("{}: {why}", checker.id())))?;
         }
-        // A close reports poisoned partitions. Only those with an unaccepted journal loss may be
-        // poisoned.
+        // Closing returns an error that lists the poisoned partitions. A partition may be poisoned
+        // only if its journal lost data and the operator has not accepted that loss.
         let must_be_read_only =
             |id| checkers.iter().any(|(_, one)| one.id() == id && one.must_be_read_only());
         match engine.close_blocking() {
@@ -346,7 +350,8 @@ fn open_result<'e>(engine: &'e Engine, checker: &PartitionChecker<'_>) -> OpenRe
     }
 }
 
-/// Whether the error message names one of the engine's own files, so that an operator can find it.
+/// Whether the error message names the catalog, clock or lock file, so that an operator can find
+/// the damage.
 fn names_a_file(error: &OpenError) -> bool {
     let text = error.to_string();
     ENGINE_FILES.iter().any(|file| text.contains(file))

@@ -11,7 +11,7 @@ use super::journal_fault::JournalFault;
 use super::misplaced::FileFault;
 use super::reference::ReferenceDir;
 
-/// One fault to inject into a data directory. Its text form replays it.
+/// One fault to inject into a data directory. Passing its `Display` form to `--case` reproduces it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Case(pub(super) Fault);
 
@@ -53,7 +53,7 @@ impl Case {
     }
 
     /// Returns the damage that the case may cause, by partition index. Returns `None` if it damages
-    /// the engine's own files.
+    /// a top-level file, which belongs to no partition.
     pub(super) fn expected_damage(
         &self,
         reference: &ReferenceDir,

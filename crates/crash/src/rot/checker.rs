@@ -42,7 +42,8 @@ pub(super) struct PartitionChecker<'a> {
     max_time: u64,
     appended: u64,
     is_first_run: bool,
-    /// Whether the partition's journal has a loss that has not been accepted yet.
+    /// Whether the journal may have lost batches of this partition, and the operator has not yet
+    /// accepted the loss.
     must_be_read_only: bool,
 }
 
@@ -91,7 +92,8 @@ impl<'a> PartitionChecker<'a> {
         self.partition.id
     }
 
-    /// Whether the partition must be read-only because of an unaccepted journal loss.
+    /// Whether the partition must be read-only because the operator has not yet accepted a loss of
+    /// data in its journal.
     pub(super) fn must_be_read_only(&self) -> bool {
         self.must_be_read_only
     }
@@ -162,8 +164,8 @@ impl<'a> PartitionChecker<'a> {
         }
     }
 
-    /// Checks that appends, which might reuse lost offsets, fail with an error that names the
-    /// remedy, also after reopening.
+    /// Checks that appends fail, because they might reuse the offsets of lost batches. The error
+    /// must name the command that resolves this, and must persist after reopening the partition.
     fn check_read_only(&self, client: &Client) -> Result<(), Violation> {
         let id = self.partition.id;
         let is_refused = || match client.append_blocking(id, generate_batch(id, 0), Ack::Durable) {

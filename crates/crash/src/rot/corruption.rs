@@ -18,7 +18,7 @@ const SECTOR: u64 = 512;
 /// The number of bytes that the fields of a manifest or clock slot occupy. The rest of the slot is
 /// zero, but is covered by the checksum too.
 const SLOT_FIELD_BYTES: u64 = 96;
-/// The engine's own files, which belong to no partition.
+/// The files at the top of the data directory, which belong to no partition.
 pub(super) const ENGINE_FILES: [&str; 3] = ["catalog.redb", "clock", "LOCK"];
 
 /// A flipped bit or a zeroed sector in a file.
@@ -58,8 +58,8 @@ impl Corruption {
         }
     }
 
-    /// Returns the affected partition's index and the damage allowed in it. Returns `None` for the
-    /// engine's own files.
+    /// Returns the affected partition's index and the damage allowed in it. Returns `None` if the
+    /// file belongs to no partition.
     pub(super) fn expected_damage(
         &self,
         reference: &ReferenceDir,
@@ -140,7 +140,7 @@ pub(super) fn random_case(reference: &ReferenceDir, rng: &mut Rng) -> io::Result
     Ok(case_at(file, byte, zeroes_sector.then_some(()), rng))
 }
 
-/// Returns a random corruption of one of the engine's own files.
+/// Returns a random corruption of the catalog, clock or lock file.
 pub(super) fn random_engine_file_case(reference: &ReferenceDir, rng: &mut Rng) -> io::Result<Case> {
     let file = PathBuf::from(rng.pick(&ENGINE_FILES));
     let len = fs::metadata(reference.dir.join(&file))?.len();
@@ -218,8 +218,8 @@ pub(super) fn all_cases(reference: &ReferenceDir) -> io::Result<Vec<Case>> {
     Ok(cases)
 }
 
-/// Returns cases for every bit of the clock record's fields and of the lock file, every sector of
-/// the engine's three own files, and one bit of each non-zero byte of the catalog.
+/// Returns cases for every bit of the clock record's fields and of the lock file, one bit of each
+/// non-zero byte of the catalog, and every sector of these three files.
 pub(super) fn all_engine_file_cases(
     reference: &ReferenceDir,
     rng: &mut Rng,

@@ -22,8 +22,8 @@ pub(super) struct ExpectedDamage {
     /// Files are misplaced, so the engine may have to scan the whole log, and may report errors
     /// even if it serves every batch in the end.
     pub(super) may_report_errors: bool,
-    /// Data disappeared without a trace, so batches above the durable mark may be missing without a
-    /// report.
+    /// The fault removes data without leaving evidence in the files. Batches above the durable mark
+    /// then look as if they were never written, so they may be missing without a report.
     pub(super) may_lose_silently: bool,
     /// Journaled batches with known offsets are lost. The first startup must report them.
     pub(super) has_journal_gap: bool,
@@ -61,8 +61,9 @@ impl ExpectedDamage {
         let is_above =
             segment > mark.segment || segment == mark.segment && bytes.end > mark.position;
         if is_above {
-            // Find the first batch that ends after this position, even if only zero padding was
-            // changed.
+            // Recovery may truncate from the first batch that ends after the first changed byte
+            // above the durable mark. This holds even if the change hit only zero padding and no
+            // batch.
             let from = bytes.start.max(if segment == mark.segment { mark.position } else { 0 });
             let following = all.clone().find(|(_, batch)| {
                 batch.segment > segment || batch.segment == segment && batch.end_position() > from

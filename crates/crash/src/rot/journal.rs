@@ -1,5 +1,5 @@
-//! Parses the reference directory's journal files: the position of each group and record, and the
-//! batch that each record holds.
+//! Parses the journal files of the undamaged reference directory. It locates each record, the batch
+//! in it, and its group (the records that were written together).
 
 use std::fs;
 use std::io;
@@ -25,7 +25,8 @@ pub(super) struct ReferenceJournal {
     pub(super) partitions: Vec<usize>,
     /// The records that a startup reads, in order.
     pub(super) records: Vec<RecordLocation>,
-    /// The position at which the next group would begin, or `None` if the journal was closed.
+    /// The file position at which the next group of records would be written, or `None` if the
+    /// journal was closed.
     pub(super) next_group: Option<usize>,
 }
 
@@ -56,8 +57,8 @@ fn scan(bytes: &[u8]) -> io::Result<(JournalHead, JournalScan)> {
     Ok((head, scan_journal(&head, ring, &[])))
 }
 
-/// Whether both slots of the journal's head mark every record as synced, so that no damage can be
-/// mistaken for a torn write.
+/// Whether both copies (slots) of the journal's file header mark every record as synced. Only then
+/// does recovery report damage to any record as corruption, and not as a torn write.
 pub(super) fn is_head_up_to_date(root: &Path, shard: usize) -> io::Result<bool> {
     let bytes = fs::read(root.join(journal_path(shard)))?;
     let Ok((_, scan)) = scan(&bytes) else { return Ok(false) };

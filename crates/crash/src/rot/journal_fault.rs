@@ -29,7 +29,8 @@ const BLOCK: usize = 4096;
 const RING_START: usize = JOURNAL_RING_AT as usize;
 /// The number of bytes at the start of a slot of the journal's head that hold its fields.
 const SLOT_FIELD_BYTES: usize = 72;
-/// The directory that an operator creates to accept a loss.
+/// The directory that an operator creates to accept a loss of journaled batches, which makes the
+/// affected partitions writable again.
 pub(super) const ACCEPT_LOSS_DIR: &str = "accept-loss";
 
 /// A fault in the journal of `shard`. `seed` determines its position.
@@ -43,9 +44,9 @@ pub(super) struct JournalFault {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum JournalFaultKind {
     Removed,
-    /// A bit flips in one slot of the head.
+    /// A bit flips in one of the two copies of the journal's file header.
     BitInOneSlot,
-    /// A bit flips in both slots of the head.
+    /// A bit flips in both copies of the journal's file header.
     BitInBothSlots,
     /// A bit flips in a batch that is only in the journal.
     BitInBatch,
@@ -63,7 +64,7 @@ enum JournalFaultKind {
     Truncated,
     /// The file ends before its ring buffer begins.
     Emptied,
-    /// Both slots read as zeros.
+    /// Both copies of the journal's file header read as zeros.
     ZeroedHead,
     /// A bit flips anywhere in the ring buffer.
     BitInRing,
@@ -240,7 +241,8 @@ impl JournalFault {
                 false => RecordState::Intact,
             });
         }
-        // If the file ends too early, nothing proves that no further group was written.
+        // If the file is truncated before the end of the block where the next group of records
+        // would start, recovery cannot rule out that more records were written and lost.
         let is_end_lost = journal.next_group.is_some_and(|at| at + BLOCK > after.len());
         let first_record_after_loss = match is_head_lost || is_end_lost {
             true => Some(record_states.len()),

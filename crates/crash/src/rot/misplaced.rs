@@ -25,9 +25,10 @@ use super::reference::{ReferenceDir, ReferencePartition};
 pub(super) struct FileFault {
     kind: FileFaultKind,
     target: TargetFile,
-    /// The partition's index. It is ignored for the engine's own files.
+    /// Ignored if the target is a top-level file.
     partition: usize,
-    /// The segment's index in the partition, or the index of one of the engine's own files.
+    /// The segment's index in the partition or, for a top-level file, an index into
+    /// `TOP_LEVEL_FILES`.
     segment: usize,
     seed: u64,
 }
@@ -40,7 +41,7 @@ enum TargetFile {
     Manifest,
     /// The partition's directory with all its files.
     Partition,
-    /// One of the engine's own files at the top of the data directory.
+    /// The catalog, clock or lock file at the top of the data directory.
     Engine,
 }
 
@@ -123,7 +124,8 @@ const TARGET_NAMES: [(TargetFile, &str); 5] = [
     (TargetFile::Engine, "engine"),
 ];
 
-/// Returns a random case that affects either a partition's files or the engine's own files.
+/// Returns a random case that affects a top-level file (the catalog, clock or lock file) if
+/// `targets_engine_files` is set, and otherwise a partition's files.
 pub(super) fn random_case(
     reference: &ReferenceDir,
     rng: &mut Rng,
@@ -314,8 +316,8 @@ impl FileFault {
         batches[self.seed as usize % batches.len()].position
     }
 
-    /// Returns the damage that the fault may cause, by partition index. Returns `None` for the
-    /// engine's own files.
+    /// Returns the damage that the fault may cause, by partition index. Returns `None` for a
+    /// top-level file, which belongs to no partition.
     pub(super) fn expected_damage(
         &self,
         reference: &ReferenceDir,

@@ -1,17 +1,17 @@
 //! The bit-rot harness: injects one fault at a time into an idle data directory, such as a flipped
 //! bit or a misplaced file, and then opens it with the engine.
 //!
-//! | step | file |
+//! | module | purpose |
 //! | --- | --- |
-//! | a child process writes a reference data directory, and shuts down or is killed | `reference` |
-//! | the fault is a flipped bit or a zeroed sector | `corruption` |
-//! | or a file that is missing, swapped, duplicated, truncated, extended or foreign | `misplaced` |
-//! | or damage to a journal, whose records `journal` locates | `journal_fault` |
-//! | the data that the fault may cost is computed | `expect` |
-//! | a working copy is damaged, and restored for the next case | `working` |
-//! | the engine opens it twice; everything is read, by offset and by time, and appended to | `checker` |
-//! | the result of `corelog-dump verify` must agree with the engine's | `dump` |
-//! | cases that damage different partitions share an engine startup | `campaign` |
+//! | `reference_dir` | the undamaged data directory, written by a child process that shuts down or is killed |
+//! | `corruption` | faults that flip a bit or zero a sector |
+//! | `file_fault` | faults that remove, swap, duplicate, truncate, extend or replace a file |
+//! | `journal_fault` | faults in a journal, whose records `journal` locates |
+//! | `expected_damage` | computes which data a fault is allowed to lose |
+//! | `working_copy` | the copy of the directory that is damaged, and restored for the next case |
+//! | `checker` | reads each partition by offset and by time, and appends to it, after each startup |
+//! | `dump_tool` | runs `corelog-dump verify`, whose result must agree with the engine's |
+//! | `campaign` | runs the cases; those that damage different partitions share an engine startup |
 //!
 //! Each case has a one-line text form that replays it. The requirements are:
 //!

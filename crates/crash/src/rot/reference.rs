@@ -35,12 +35,14 @@ const MAX_IN_FLIGHT: usize = 32;
 /// clock record to keep timestamps increasing.
 const CLOCK_AHEAD_US: u64 = 3_600_000_000;
 
-/// The writer's setup if journals are used. The late batches fill less than half of each journal,
-/// so they cause no drain.
+/// The writer's setup if journals are used. The last `TAIL_BATCH_COUNT` batches of all partitions
+/// fill less than half of each journal, so they do not trigger a drain.
 const JOURNAL_SETUP: Setup = Setup { shards: 2, journal_bytes: Some(768 << 10), lazy: false };
-/// How long a journal's head may take to catch up. It is stored once a second.
+/// How long to wait for a journal's file header to mark all records as synced. The engine updates
+/// the header once a second.
 const JOURNAL_HEAD_TIMEOUT: Duration = Duration::from_secs(30);
-/// The `segment` value of a batch that is only in a journal. It sorts after all real segments.
+/// The `segment_base_offset` of a batch that is only in a journal. It sorts after all real
+/// segments.
 const NO_SEGMENT: u64 = u64::MAX;
 
 /// How the process that wrote the reference directory ended.
@@ -136,9 +138,11 @@ pub(super) fn generate_batch(id: PartitionId, number: u64) -> Bytes {
         .batch(id, BatchKey::new(0, 0, number as u32))
 }
 
-/// Returns batch `number` of a partition in the reference directory. With journals, a few batches
-/// are too large for the journal, and so force a drain of their partition: one in every partition
-/// just before the `LATE_BATCHES`, and the very last batch of one partition per shard.
+/// Returns batch `number` of a partition in the reference directory.
+///
+/// With journals, a few batches are made too large for the journal, which forces a drain of their
+/// partition. Every partition has one just before its last `TAIL_BATCH_COUNT` batches. One
+/// partition per shard also ends with one.
 fn reference_batch(id: PartitionId, number: u64, journal: bool) -> Bytes {
     let ends_drained = (id.stream, id.topic) == (0, 0) && id.partition < 2;
     let is_large = number == BATCHES_PER_PARTITION - LATE_BATCHES - 1
@@ -162,16 +166,17 @@ pub fn write_and_wait(
     journal: bool,
 ) -> Result<(), Box<dyn std::error::Error>> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH)?.as_micros() as u64;
-    // With journals, do not set the clock ahead: until the system clock caught up, all batches
-    // would count as one burst and bypass the journal.
+    // With journals, do not set the engine's clock ahead. Until the system clock caught up, the
+    // timestamps would barely advance, so the engine would see all batches as one burst, and bursts
+    // bypass the journal.
     let ceiling_us = if journal { now } else { now + CLOCK_AHEAD_US };
     let mut clock = ClockRecord { sequence: 1, ceiling_us }.encode().to_vec();
     clock.resize(2 * SLOT_LEN, 0);
     fs::create_dir_all(dir)?;
     fs::write(dir.join("clock"), clock)?;
     let setup = if journal { JOURNAL_SETUP } else { Setup::plain(1) };
-    // Timed syncs would make the durable marks, and with them a seed's cases, depend on the
-    // machine's speed.
+    // Disable periodic syncs. They would make the durable marks depend on the machine's speed, so
+    // the same seed would not always test the same situation.
     let engine = setup.apply(super::checker::builder(dir)).sync_interval(None).open()?;
     let client = engine.client();
     for (stream, topic, config) in topics() {

@@ -9,7 +9,8 @@ use crate::summary_count;
 /// The number of rounds per campaign. Fewer would not reach every kind of kill point.
 /// `scripts/kill.sh` runs more.
 const ROUNDS: u64 = 100;
-/// The number of rounds with journals: enough for four directories, one for each batch size limit.
+/// The number of rounds with journals. Every eight rounds use a new seed, and four consecutive
+/// seeds cover all of the generator's batch size limits.
 const JOURNAL_ROUNDS: u64 = 32;
 
 /// Runs the program and returns its summary. The seeds are arbitrary but fixed, so that a failure

@@ -12,21 +12,21 @@ use crate::summary_count;
 const REGRESSION_CASES: &[&str] = &[
     // The index points beyond the end of the log.
     "stale log 2 2 17814636881913057633",
-    // Past bug: both partitions restarted empty, and their data was moved away.
+    // The two partitions must not restart empty and have their data moved away.
     "swapped-across manifest 5 1 2856299928829622799",
     "swapped-across partition 0 0 0",
-    // Past bug: the log silently began at its second segment.
+    // The log must not silently begin at its second segment.
     "missing log 3 0 0",
     "link log 3 0 3052914140148379097",
-    // Past bug: the partition silently restarted empty.
+    // The partition must not restart empty without a report.
     "missing partition 1 0 0",
-    // Past bug: entries that are only named like segments made startup fail or take very long.
+    // Directory entries that are only named like segments must not fail or stall the startup.
     "odd-inside log 5 2 2952073184633757172",
     "odd-inside log 5 2 2952073184633757173",
     "huge-behind log 2 1 8026039648405865606",
-    // Past bug: an empty catalog was created next to the existing data.
+    // An empty catalog must not be created next to the existing data.
     "missing engine 0 0 0",
-    // Past bug: startup blocked on a FIFO.
+    // Startup must not block on a FIFO.
     "fifo engine 0 0 0",
     "fifo engine 0 1 0",
     "fifo engine 0 2 0",
@@ -43,7 +43,8 @@ fn campaign(ending: Ending, name: &str) {
     for case in REGRESSION_CASES {
         campaign.run_case(case.parse::<Case>().expect("it is a case's name"));
     }
-    // A round has eight cases, or damages one of the engine's own files.
+    // A round runs up to eight cases, one per partition, or a single case that damages the catalog,
+    // clock or lock file.
     let rounds = campaign_size(10, 24);
     campaign.run_random_cases(rounds, None).expect("the specimen can be read");
     let failures: Vec<String> = campaign.failures().iter().map(ToString::to_string).collect();

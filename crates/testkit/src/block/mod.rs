@@ -108,8 +108,8 @@ impl BlockDevice {
         let Some(session) = self.session.take() else { return Ok(()) };
         unmount_when_idle(&self.fuse_dir)?;
         match session.join() {
-            // The unmount succeeded. Depending on timing, it aborts the session's last wait for a
-            // request.
+            // This is not a failure: depending on timing, a successful unmount aborts the FUSE
+            // session's wait for its next request.
             Err(error) if error.raw_os_error() == Some(Errno::CONNABORTED.raw_os_error()) => Ok(()),
             ended => {
                 ended.map_err(|error| Trouble::new("end the session of", &self.fuse_dir, &error))

@@ -16,8 +16,8 @@ use process::Capture;
 pub use process::{Exit, Process};
 pub use rustix::process::Signal;
 
-/// A builder for running the program. The program inherits no `CORELOG_*` variable, and its output
-/// never blocks.
+/// A builder for running the broker executable. The process inherits no `CORELOG_*` variable. Its
+/// output goes to files, not pipes, so writing it never blocks.
 ///
 /// The methods that run the program panic if it cannot be executed.
 #[derive(Debug, Clone)]

@@ -113,13 +113,13 @@ pub struct Rule {
 }
 
 impl Rule {
-    /// A rule that injects `answer` into every `op` on a file of `kind`.
+    /// A rule that injects `fault` into every `op` on a file of `kind`.
     #[must_use]
     pub const fn new(op: Op, kind: Kind, answer: Answer) -> Rule {
         Rule { op, kind: Some(kind), partition: None, when: When::Always, answer }
     }
 
-    /// A rule that injects `answer` into every `op` on any file.
+    /// A rule that injects `fault` into every `op` on any file.
     #[must_use]
     pub const fn any(op: Op, answer: Answer) -> Rule {
         Rule { op, kind: None, partition: None, when: When::Always, answer }
@@ -193,9 +193,11 @@ pub(super) enum Action {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Delay {
     Immediate,
-    /// For this duration, or until the rules of the given epoch are deactivated if that is sooner.
+    /// For this duration, or until the rules are deactivated if that is sooner. The number is the
+    /// `deactivation_count` when the delay began.
     For(Duration, u64),
-    /// Until the rules of the given epoch are deactivated.
+    /// Until the rules are deactivated. The number is the `deactivation_count` when the delay
+    /// began.
     UntilEpochEnds(u64),
 }
 

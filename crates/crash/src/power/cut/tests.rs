@@ -95,7 +95,7 @@ fn flushed_writes_survive_every_loss_pattern() {
             );
         }
     }
-    // The flush does not protect against a cut before it.
+    // If the power is cut before the flush, the earlier writes can still be lost.
     assert_eq!(trace.blocks_after_cut(4, LossPattern::None, 0, 2), [0, 0]);
 }
 

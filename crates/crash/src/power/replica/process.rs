@@ -62,7 +62,8 @@ fn run(script: &Script, dir: &Path) -> BoxResult {
     Ok(engine.close_blocking()?)
 }
 
-/// Checks `dir` after a power cut, when `done` steps were acknowledged and `begun` had begun.
+/// Checks `dir` after a power cut, given how many of the script's steps had been acknowledged and
+/// how many had started.
 ///
 /// # Errors
 /// The first violated guarantee.
@@ -99,7 +100,8 @@ fn check_log(script: &Script, dir: &Path, done: usize, begun: usize) -> BoxResul
     if !fits(&before) && !fits(after) {
         return Err(format!("found {found:?}, expected a prefix of {before:?} or {after:?}").into());
     }
-    // The recovered log accepts appends and truncations, which must not change the backup either.
+    // The recovered log must accept an append and a truncation. `check_backup` runs afterwards, so
+    // it also verifies that they leave the backup unchanged.
     let (log, end) = (client.log(PARTITION), found.end());
     log.append_stamped(batch(u128::MAX, end), Ack::Durable).wait()?;
     log.truncate_to(found.start + 1).wait()?;

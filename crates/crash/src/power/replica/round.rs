@@ -54,7 +54,7 @@ struct ReplicaCase {
     seed: u64,
     /// Steps that were acknowledged before the cut.
     done: usize,
-    /// Steps that had begun: `done`, or one more.
+    /// Steps that had started before the power cut: `steps_acked`, or one more.
     begun: usize,
 }
 
@@ -68,8 +68,8 @@ pub fn round(harness: &Harness, seed: u64, stats: &mut ReplicaStats) -> Result<(
     let is_append = |number: &usize| matches!(steps[*number], Step::Append(_));
     let (appends, others): (Vec<usize>, Vec<usize>) = (1..steps.len()).partition(is_append);
     let mut random = Rng::from_words(&[seed, 5]);
-    // Each pass cuts during and after every step that is not an append, and during and after one
-    // random append.
+    // The power cuts cycle through the steps. One pass has two cuts, one during the step and one
+    // after it, for each step that is not an append and for one random append.
     let per_pass = 2 * (others.len() + 1);
     for nth in 0..harness.cuts {
         let number =
@@ -133,8 +133,9 @@ fn record(
     Ok((recording.trace(), positions))
 }
 
-/// Replies to each line that `command` prints, after noting the trace position. Returns those
-/// positions, and the process's error output if it fails.
+/// Runs `command`, which prints a line after each step and waits for a reply. Notes the device's
+/// trace position before each reply. Returns those positions, and the process's error output if it
+/// fails.
 fn run_in_lockstep(
     mut command: Command,
     recording: &Recording,

@@ -99,8 +99,9 @@ impl Script {
     }
 }
 
-/// Returns the stamped batch with message `id` at `offset`. All batches have the same length, so
-/// that a stale batch after a replaced one looks like a valid continuation.
+/// Returns the stamped batch with message `id` at `offset`. All batches have the same length, so a
+/// new batch exactly overwrites a truncated one. If the truncation was not durable, the next old
+/// batch then looks like a valid continuation of the log, which exposes the bug.
 pub(super) fn batch(id: u128, offset: u64) -> Vec<u8> {
     let (mut builder, payload) = (BatchBuilder::new(), vec![id as u8; PAYLOAD_BYTES]);
     let message = Message::new(&payload).id(id).origin_timestamp(1);

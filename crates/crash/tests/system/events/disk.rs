@@ -177,7 +177,8 @@ fn a_catalog_failure_and_the_rewrite_of_its_file_are_logged() {
         errno_rule(Op::Create, Kind::Other, libc::EIO),
     ]);
     create("lost").expect_err("it cannot be written");
-    // The second event is about the new file that should have replaced the catalog.
+    // After the failure, the engine tries to replace the catalog with a new file, `catalog.tmp`.
+    // `catalog_not_renewed` reports that this failed too.
     for (name, renews) in [("catalog_failed", false), ("catalog_not_renewed", true)] {
         let event = await_event(&mounted.data, name);
         assert!(

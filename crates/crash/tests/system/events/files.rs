@@ -120,7 +120,8 @@ fn intact_batches_after_a_torn_one_are_quarantined_and_logged() {
     };
     let (data, other) = (written("data", 2), written("other", 5));
     let bytes = fs::read(segment_path(&other, 0)).expect("it is there");
-    // With padding, as in a segment that was still being written.
+    // Take the other log's fifth batch, and add zero padding as in a segment that was still being
+    // written.
     let last = &[&bytes[bytes.len() / 5 * 4..], &[0; 512]].concat();
     let mut file =
         OpenOptions::new().append(true).open(segment_path(&data, 0)).expect("it is there");
@@ -160,7 +161,8 @@ fn a_partition_that_fails_to_open_is_logged() {
     engine.close_blocking().expect("nothing is wrong");
 }
 
-/// A killed process holds its locks until the kernel has completed its I/O.
+/// A segment can be locked briefly at startup, because a killed process holds its locks until the
+/// kernel has completed its I/O.
 #[test]
 fn a_locked_segment_is_reported_only_if_it_stays_locked() {
     let dir = temp_dir();

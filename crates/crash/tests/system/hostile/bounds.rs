@@ -78,14 +78,16 @@ fn catalog_changes_fail_during_write_errors_and_succeed_afterwards() {
         vec![on(Op::Write, libc::ENOSPC)],
         // The change is completely written to the file, but may not be durable.
         vec![on(Op::Fsync, libc::EIO), on(Op::Fdatasync, libc::EIO)],
-        // A one-off error, alone or with a failure of the catalog's rewrite that follows it.
+        // A single failed write. The engine then rewrites the catalog to a new file, which the last
+        // two rule sets make fail too.
         vec![on(Op::Write, libc::EIO).when(When::Nth(0))],
         vec![on(Op::Write, libc::EIO).when(When::Nth(0)), on(Op::Rename, libc::EIO)],
         vec![on(Op::Write, libc::EIO).when(When::Nth(0)), on(Op::Create, libc::EMFILE)],
     ];
     let create = |name: &str| catalog.create_topic(0, name, TopicConfig::default()).wait();
-    // A deletion ends with a catalog commit in the background, which would consume a one-off error.
-    // So the rule sets with one-off errors run first, and their topics are deleted later.
+    // Deleting a topic ends with a catalog commit in the background. A fault that is injected only
+    // once could hit that commit instead of the change under test. So the rule sets with such
+    // faults run first, and their topics are deleted later.
     let mut to_delete = Vec::new();
     for (nth, rules) in rule_sets.iter().enumerate().rev() {
         let is_lasting = rules.iter().any(|rule| rule.when == When::Always);

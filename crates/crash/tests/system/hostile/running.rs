@@ -34,8 +34,7 @@ use Effect::{Blocked, Poisoned, PollErrors, Refused, Unaffected};
 
 struct Scenario {
     rules: Vec<Rule>,
-    /// The effect on the targeted partitions in the topic without `enforce_fsync`. `fsync_effect`
-    /// is for the topic with it.
+    /// The effect on the targeted partitions in the topic without `enforce_fsync`.
     plain_effect: Effect,
     fsync_effect: Effect,
 }
@@ -256,7 +255,8 @@ fn an_append_whose_sync_fails_is_not_acknowledged() {
     let error = append(2, Ack::Durable).expect_err("its sync fails");
     let poisoned = matches!(error, AppendError::Storage(storage::AppendError::Poisoned(_)));
     assert!(poisoned && error.to_string().contains("Input/output error"), "{error}");
-    // A later successful sync would not prove that the failed sync's data is durable.
+    // The partition must stay poisoned after the fault ends, because a later successful sync would
+    // not prove that the failed sync's data is durable.
     mounted.disk.end();
     append(3, Ack::Durable).expect_err("the partition waits to be reopened");
     let report = client.reopen_partition_blocking(id).expect("the disk is healthy again");
@@ -265,13 +265,13 @@ fn an_append_whose_sync_fails_is_not_acknowledged() {
     engine.close_blocking().expect("nothing is wrong");
 }
 
-/// Slow writes make the shard try its other write methods. None of them may block the shard on the
-/// file's lock.
+/// When writes are slow, the shard tries other ways of submitting them. None of these may block the
+/// shard's thread on the inode lock that a hung write holds.
 #[test]
 fn a_write_after_a_hung_one_never_blocks_the_shard() {
     let mounted = mount_disk();
     let _watch = mounted.disk.watch(Duration::from_secs(150), "writes after a hung one");
-    // On FUSE, a sync would take the file's lock too.
+    // Disable periodic syncs, because on FUSE a sync also takes the inode lock.
     let builder = builder(&mounted.mount_point).sync_interval(None);
     let engine = builder.shards(1).limits(Limits::default()).open().unwrap();
     let client = engine.client();

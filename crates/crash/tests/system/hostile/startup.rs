@@ -109,8 +109,8 @@ fn assert_other_partitions_are_served(
     }
 }
 
-/// Opens a copy of the crash image with `rule` active, and then again without it. `opens` is
-/// whether the first startup must succeed.
+/// Opens a copy of the crash image with `rule` active, and then again without it. `must_open` is
+/// whether the first startup must succeed or must fail.
 fn check_startup_with_fault(image: &CrashImage, rule: Rule, opens: bool) {
     println!("{rule}");
     let mounted = mount_disk();

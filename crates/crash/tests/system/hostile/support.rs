@@ -69,8 +69,8 @@ impl RunningEngine {
         if stalled.is_empty() { Ok(()) } else { Err(stalled.join("\n")) }
     }
 
-    /// Stops the traffic, closes the engine, reopens it and verifies all data. With `clean`, the
-    /// shutdown and the startup must be clean.
+    /// Stops the traffic, closes the engine, reopens it and verifies all data. With
+    /// `expect_clean_restart`, the shutdown must succeed and the startup must need no recovery.
     pub(crate) fn stop_and_verify(self, dir: &std::path::Path, clean: bool) {
         let RunningEngine { engine, traffic, .. } = self;
         let histories = traffic.stop().unwrap_or_else(|violation| panic!("{violation}"));
@@ -94,7 +94,8 @@ pub(crate) fn assert_serves_all(engine: &Engine, histories: Vec<(PartitionId, Hi
     }
 }
 
-/// Whether at least `times` polls, and `times` appends of each level, have succeeded.
+/// Whether polls, and appends of each acknowledgement level, have each succeeded at least
+/// `min_successes` times.
 pub(crate) fn has_progressed(new: &TrafficCounts, times: u64) -> bool {
     new.shows_progress(times)
 }
