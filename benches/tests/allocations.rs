@@ -38,18 +38,20 @@ struct AppendCase {
     ack: Ack,
     messages: u32,
     on_shard: bool,
-    /// The number of appends after which every list and pool has reached its final size. Most are
-    /// needed to fill the cache of dispatched tail buffers, which holds 4,096 single-block buffers.
+    /// The number of appends after which the engine's lists and pools have stopped growing. The
+    /// slowest to fill is the cache that keeps tail buffers after they are submitted for writing:
+    /// it holds 4,096 single-block buffers.
     warm_up_appends: u32,
 }
 
-/// A case with `Ack::Written` comes first, because it fills the cache for all the others.
+/// All cases share one engine. A case with `Ack::Written` comes first, because its warm-up fills
+/// the engine's cache of tail buffers for the other cases too.
 const CASES: [AppendCase; 5] = [
     case("one message, written", Ack::Written, 1, 10_000),
     case("one message, appended", Ack::Appended, 1, 10_000),
     AppendCase { enforce_fsync: true, ..case("one message, durable", Ack::Durable, 1, 10_000) },
-    // Each of these batches adds an index entry, and the list of entries doubles its capacity at
-    // 1,024.
+    // Each of these batches adds an index entry, and the list of entries reallocates at 1,024. The
+    // 1,100 warm-up appends get past that reallocation.
     case("a thousand messages, written", Ack::Written, 1_000, 1_100),
     AppendCase { on_shard: false, ..case("from another thread, written", Ack::Written, 1, 10_000) },
 ];
@@ -126,8 +128,8 @@ fn count_corelog_allocations(
 fn count_by_call_site(traces: &[&Backtrace]) -> BTreeMap<Blamed, u32> {
     let mut ours = BTreeMap::new();
     for call_site in traces.iter().copied().filter_map(blame) {
-        // Exempt the requests to the file threads, which preallocate log space in large steps and
-        // are not on the append path.
+        // Ignore allocations for requests to the threads that make blocking file system calls.
+        // Those requests preallocate log space in large steps, and are not made for each append.
         if call_site.is_ours() && !call_site.place.starts_with("fs/file_threads.rs:") {
             *ours.entry(call_site).or_default() += 1;
         }

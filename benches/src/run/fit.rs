@@ -13,11 +13,12 @@ use crate::size::format_bytes;
 /// The time budget in seconds for all transfers, at raw disk speed. A default run should take about
 /// a minute, and the rest of that minute is left for other work.
 const TRANSFER_BUDGET_S: f64 = 33.0;
-/// The maximum number of times that the size is halved. Using only halvings makes repeated runs on
-/// one disk likely to get the same size.
+/// The maximum number of times that the run's total size is halved. Halving is coarse, so repeated
+/// runs on one disk usually get the same size although the measured speed varies.
 const HALVINGS_MAX: u32 = 6;
-/// The number of rounds on a disk that is too slow for even a quarter of the default size. A
-/// throttled volume allows a burst after each pause, which would distort many short rounds.
+/// The number of rounds on a disk that is too slow for even a quarter of the default size. Such a
+/// disk is often a throttled volume, which is briefly faster after each pause. Many short rounds
+/// would mostly measure those bursts, so the run uses a few long rounds.
 const SLOW_DISK_ROUNDS: u32 = 3;
 /// The trial writes grow in size until one of them takes at least this long.
 const TRIAL_TIME: Duration = Duration::from_millis(250);

@@ -59,14 +59,13 @@ pub(crate) struct RunResults {
     pub(crate) phases: Vec<Phase>,
     pub(crate) synced_write_latencies: Synced,
     pub(crate) granted_features: Option<Granted>,
-    /// The number of files that the matched baseline used; None if that baseline did not run.
+    /// The number of files used by the matched baseline, which spreads its raw I/O over several
+    /// files as the engine does. None if that baseline did not run.
     pub(crate) matched_files: Option<usize>,
     /// The device's measured IOPS. None if the probe was skipped, as in an interrupted or very
     /// short run.
     pub(crate) iops: Option<Iops>,
-    /// The mean size of a batch, in bytes.
     pub(crate) batch_bytes: u64,
-    /// The number of completed rounds.
     pub(crate) rounds: u32,
     pub(crate) end_reason: RunEndReason,
     /// Notes that help to interpret the results.
@@ -118,8 +117,8 @@ pub(crate) fn run<O: EngineOpener>(
     }
     let RoundSize { plan, baseline_bytes, has_space_for_matched } =
         choose_round_size(settings, work_dir, &content)?;
-    // The `scale` and `sweep` presets report neither the matched baseline nor the limiting
-    // resource.
+    // The `scale` and `sweep` presets print one table row per run. They skip the measurements that
+    // only the full report shows: `MatchedBaseline` and the IOPS probe.
     let is_detailed = !settings.preset.is_series();
     let matched_baseline =
         (is_detailed && settings.has_step(Step::Append) && has_space_for_matched).then(|| {
@@ -223,8 +222,8 @@ fn choose_round_size(
             has_space_for_matched: true,
         });
     }
-    // Catch-up consumers need a backlog, which doubles the data of both the engine and the
-    // baseline.
+    // Catch-up consumers read data that is written before the phase, which doubles the data of both
+    // the engine and the baseline.
     let backlog_factor = if settings.catch_up_consumers > 0 { 2 } else { 1 };
     // The `recovery` preset starts and kills a child process, which appends up to the same amount
     // of data again.

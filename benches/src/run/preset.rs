@@ -94,7 +94,6 @@ impl Preset {
         }
     }
 
-    /// Whether the preset consists of several runs.
     pub(crate) fn is_series(self) -> bool {
         matches!(self, Preset::Sweep | Preset::Scale)
     }

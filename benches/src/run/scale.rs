@@ -50,8 +50,9 @@ impl SeriesRow for ScalePoint {
                 producers: args.producers.or(Some(PRODUCERS_PER_SHARD.saturating_mul(shards))),
                 ..args.clone()
             };
-            // The rounds and the total are set afterwards. Passing them as flags would stop the run
-            // from being fitted to the disk.
+            // `rounds` and `total_bytes` are set on the settings and not in `scaled`. There they
+            // would count as the user's choice, and `shrink_run_to_fit_disk` would leave the run
+            // unchanged.
             let mut settings = scaled.settings(cpus)?;
             settings.rounds = args.rounds.unwrap_or(settings.rounds.min(ROUNDS));
             if args.total.is_none() {

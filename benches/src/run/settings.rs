@@ -75,7 +75,6 @@ pub(crate) struct Settings {
 pub(crate) enum Rate {
     /// Bytes of batches per second.
     Bytes(u64),
-    /// Messages per second.
     Messages(u64),
 }
 
@@ -366,7 +365,6 @@ impl Settings {
         json
     }
 
-    /// Returns fixed settings for tests.
     #[cfg(test)]
     pub(crate) fn sample() -> Settings {
         Settings {

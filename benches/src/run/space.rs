@@ -9,8 +9,8 @@ use super::preset::Step;
 const MIB: u64 = 1 << 20;
 /// The size of a partition's first disk allocation.
 const INITIAL_PARTITION_BYTES: u64 = 64 << 10;
-/// The most space that a partition preallocates: its largest allocation step plus the remainder of
-/// the previous step.
+/// The most unused space that a partition holds preallocated. A segment file is extended in steps
+/// before it is full, so this is the largest step plus what is still unused of the step before it.
 const PREALLOCATED_BYTES_MAX: u64 = 37 * MIB;
 /// The space reserved for the catalog, indexes, durable appends and file system metadata.
 const MARGIN_BYTES: u64 = 32 * MIB;
@@ -37,8 +37,8 @@ impl Settings {
     pub(super) fn headroom(&self, data: u64) -> u64 {
         let partitions = u64::from(self.partitions);
         let each = (data / partitions).min(PREALLOCATED_BYTES_MAX);
-        // Each allocation step is four times the previous one, and is made before the space is
-        // needed.
+        // A partition preallocates before it needs the space, each time four times as much as the
+        // last time. A small partition can therefore reserve many times the size of its data.
         MARGIN_BYTES + partitions * (10 * each).min(5 * each + MIB).min(PREALLOCATED_BYTES_MAX)
     }
 

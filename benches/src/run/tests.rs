@@ -96,7 +96,7 @@ impl InMemoryEngine {
             Fault::RefuseAppends if partition == 1 => return Err("refused".into()),
             Fault::LoseBatch if is_victim => return Ok(()),
             Fault::FlipByte(at) if is_victim => stored[at] ^= 1,
-            // Sequence number 3 comes after the warm-up.
+            // Batch 3 is sent after the warm-up, so the interrupted round has some measurements.
             Fault::InterruptRun if self.dir.ends_with("round-1") && sequence == 3 => {
                 self.interrupt.raise()
             }

@@ -35,8 +35,9 @@ pub fn median_interval(values: &[f64]) -> Option<(f64, f64)> {
     (k > 0).then(|| (sorted[k - 1], sorted[sorted.len() - k]))
 }
 
-/// Widens a rank-based interval to include `estimate`, a quotient of two summary values, which can
-/// lie outside it. Widening never lowers the confidence.
+/// Widens a confidence interval to include `estimate`. The interval is computed from the ranks of
+/// individual measurements and the estimate from summary values, so the estimate can fall outside
+/// it. Widening never lowers the confidence.
 pub(crate) fn widen_to_include((low, high): (f64, f64), estimate: f64) -> (f64, f64) {
     (low.min(estimate), high.max(estimate))
 }
@@ -47,7 +48,8 @@ pub(crate) fn fraction_of_baseline(engine: f64, baseline: f64, is_time: bool) ->
     if is_time { baseline / engine } else { engine / baseline }
 }
 
-/// Formats a value with at least three significant digits, so that readers can check a quotient.
+/// Formats a value with at least three significant digits, which is enough for the reader of a
+/// report to recompute a ratio from the printed values.
 pub(crate) fn format_significant(value: f64) -> String {
     let decimals = if value == 0.0 { 0.0 } else { 2.0 - value.abs().log10().floor() };
     format!("{value:.*}", decimals.clamp(0.0, 9.0) as usize)

@@ -3,8 +3,8 @@
 use corelog::stats::JournalStats;
 use serde::Serialize;
 
-/// The number of laps (passes through the journal's capacity) that a measurement needs for the cost
-/// of draining to match that under sustained load. No draining happens in the first half lap.
+/// How many laps (passes through the journal's capacity) a measurement needs to represent sustained
+/// load. Draining starts only after half a lap, so a shorter measurement understates its cost.
 pub const STEADY_LAPS: f64 = 5.0;
 
 /// The journals' activity in one round of a phase, or in several rounds.

@@ -5,8 +5,9 @@ use crate::support::{bench_command, empty_test_dir, run_bench};
 #[test]
 fn short_help_fits_two_screens_and_its_examples_can_be_pasted() {
     let dir = empty_test_dir("help-short");
-    // Appending this option stops an example from running. The error names it only if all earlier
-    // arguments are valid.
+    // Each example gets this unknown option appended, so that it is parsed but not run. The parser
+    // reports the first invalid argument, so an error about this option proves that the example
+    // itself is valid.
     let stop = "--no-such-option";
     for command in " run ceiling crash verify compare moved doctor report schema completions man"
         .split(' ')

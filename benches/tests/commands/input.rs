@@ -100,7 +100,8 @@ fn a_directory_on_tmpfs_causes_a_warning() {
     let memory = Path::new("/dev/shm").join(format!("corelog-bench-test-{}", std::process::id()));
     fs::create_dir(&memory).unwrap();
     symlink(&memory, dir.join("link")).unwrap();
-    // The warning precedes the check for free space, so nothing is written.
+    // These commands need more space than any disk has. They print the tmpfs warning and then fail
+    // the check for free space, so the test writes nothing to tmpfs with them.
     let refused = [
         "run --total 9000T",
         "run sweep --total 9000T",

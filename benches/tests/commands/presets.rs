@@ -10,11 +10,9 @@ use crate::support::{
 use corelog_testkit::wait::until;
 use serde_json::Value;
 
-/// Flags that make any preset's run small.
 const SMALL_RUN_FLAGS: &str = "--total 3MiB --rounds 1 --shards 2 --durable-samples 5 --durable-producers 3 \
                      --durable-time 100ms";
 
-/// Flags that make the batches small.
 const SMALL_BATCH_FLAGS: &str = "--batch-messages 10 --message-size 400";
 
 /// Asserts that the JSON has a positive number at `pointer`.
@@ -40,8 +38,8 @@ fn the_fsync_preset_reports_only_the_durable_phases() {
     let (json, printed) = run_preset("fsync", SMALL_BATCH_FLAGS);
     assert_positive(&json, "/durable/latency_us/p50");
     assert_positive(&json, "/ratio/durable_p50");
-    // The heading describes the durable appends, not the unused append settings inherited from
-    // `standard`.
+    // The report's heading must describe the durable appends. The `fsync` preset also inherits
+    // settings for large appends from the `standard` preset, but does not use them.
     assert!(
         printed.contains("fsync: shards 2, producers 1 and 3 (closed loop), batches of 1 x 100 B")
     );
@@ -163,8 +161,8 @@ fn an_open_loop_supports_poisson_arrivals_bursts_and_skew() {
 #[test]
 fn segment_size_and_retention_flags_are_applied_to_the_topic() {
     let dir = empty_test_dir("retention");
-    // Retention keeps at least one segment plus the largest possible batch per partition, which is
-    // 65 MiB here.
+    // The run must append more than 65 MiB for anything to be deleted: retention keeps at least one
+    // segment (1 MiB) plus the largest possible batch (64 MiB) per partition.
     let flags = "run --total 80MiB --rounds 1 --partitions 1 --producers 1 --segment-size 1MiB \
                  --retention-size 2MiB --messages-required-to-save 10 --flush-after 1ms \
                  --ack appended --durable-samples 0 --verify --keep --dir here --json out.json";
@@ -209,7 +207,7 @@ fn verify_detects_damage_in_kept_files_and_names_the_file() {
     }
     fs::write(&log, &good).unwrap();
     run_bench(&dir, "verify here", 0);
-    // Verifying an unmarked or missing directory is an error.
+    // `verify` fails on a directory that is missing or lacks the benchmark's marker file.
     run_bench(&dir, "verify .", 2);
     run_bench(&dir, "verify missing", 2);
     fs::remove_dir_all(dir).unwrap();

@@ -25,7 +25,6 @@ fn run_and_capture(working_dir: &Path, status: i32, args: &str) -> String {
     if status == 2 { stderr } else { stdout }
 }
 
-/// Returns the sorted names of the entries in `dir`.
 fn sorted_entry_names(dir: &Path) -> Vec<String> {
     let mut names = support::entry_names(dir);
     names.sort();

@@ -107,8 +107,8 @@ pub(crate) fn self_test() {
         let expected: Vec<u8> = (0..4000)
             .map(|at| if (to..to + len).contains(&at) { bytes[at - to + from] } else { bytes[at] })
             .collect();
-        // Compare byte by byte with a vector that was built without `memcpy`. Two equally wrong
-        // copies would compare equal.
+        // `expected` is built byte by byte. If it were built with `memcpy`, a bug in the
+        // replacement could affect both vectors alike and go unnoticed.
         assert!(moved.iter().zip(&expected).all(|(a, b)| a == b), "{from} to {to}, {len}");
     }
     let (others, messages) = (vec![1; 4000], vec![PAYLOAD_BYTE; 4000]);

@@ -16,8 +16,9 @@ use corelog::{Ack, BatchBuilder, Client, Engine, Message, PartitionId, Poll, Top
 const BATCHES: usize = 48;
 const PARTITION: PartitionId = PartitionId { stream: 0, topic: 0, partition: 0 };
 
-/// The allowed deviation from the expected number of copies per byte. It covers rewritten blocks,
-/// which are copied again, and is far smaller than one extra copy.
+/// The allowed deviation from the expected number of copies per byte. A partly filled disk block is
+/// copied again when a later append completes it. The tolerance allows for that, but not for an
+/// extra copy of all data.
 const COPIES_TOLERANCE: f64 = 0.05;
 
 #[test]

@@ -164,15 +164,17 @@ impl Engine {
         let handle = part.handle.borrow_mut().take().ok_or(ControlFailure::Refused)?;
         let reopened = match &handle {
             PartitionHandle::Direct(log) => {
-                // The oracle needs the final durable mark, which can still move until the old
-                // instance is closed.
+                // Close first, because the durable mark can advance until then.
+                // `prepare_oracle_for_open` needs its final value to decide which damage recovery
+                // may truncate.
                 let _ = log.close().await;
                 prepare_oracle_for_open(world, partition);
                 let reopened = log.reopen().await.map_err(|error| classify_reopen_error(&error));
                 reopened.map(|(log, report)| (PartitionHandle::Direct(log), report))
             }
-            // If damage is possible, the oracle needs the final durable mark, which cannot be read
-            // during a shard's reopen.
+            // With injected damage, the oracle must read the durable mark between the close and the
+            // open, to know what recovery may truncate. A shard does both in one request, so make
+            // the caller close and open separately.
             _ if world.params.faults.bit_flips || world.params.faults.bad_writes => {
                 *part.handle.borrow_mut() = Some(handle);
                 return Err(ControlFailure::Refused);
@@ -225,12 +227,15 @@ impl Engine {
         if part.had_read_faults.take() {
             part.oracle.borrow_mut().infer_skipped_bytes(marks.appended(), &report.earlier_damage);
         }
-        // After an injected read error, a slot of the consumer offsets file may count as damaged.
+        // The consumer offsets file has two slots. Recovery treats one that it cannot read as
+        // damaged, so after an injected read error it may recover other offsets than were last
+        // stored.
         let had_read_errors = world.injected_faults.borrow().has_errors_in(IoOp::Read);
         let checked =
             part.oracle.borrow_mut().record_open(marks, had_read_errors, world.latest_us());
-        // This must follow the check of the log's start, because the previous process may have
-        // moved the start based on older consumer offsets.
+        // The reset makes the oracle forget earlier consumer offsets, so it must come after
+        // `record_open` has checked the log's start: the previous process may have deleted segments
+        // that only those offsets allowed it to delete.
         if !part.has_retention_rule.get() {
             part.oracle.borrow_mut().reset_consumer_barrier();
         }
@@ -332,11 +337,13 @@ fn check_reported_damage(world: &World, partition: usize, report: &OpenReport) {
                 world.hit(Probe::Unreadable);
                 oracle.borrow_mut().record_damage(*segment, *position..u64::MAX);
             }
-            // Neither of the file's slots could be read, so the file counts as lost.
+            // Each of these files stores its content in two slots. If injected errors make both
+            // unreadable, recovery reports the file as damaged.
             OpenDamage::Manifest | OpenDamage::ConsumerOffsets
                 if world.injected_faults.borrow().has_errors_in(IoOp::Read) => {}
-            // The log's start was lost with the manifest, and files that could not be removed
-            // remain below that start.
+            // An earlier trim could not remove some of its segment files, and only the lost
+            // manifest recorded that they were trimmed. Recovery takes them for part of the log,
+            // and reports the removed ones as missing.
             OpenDamage::MissingSegment { offset }
                 if report.damage[0] == OpenDamage::Manifest
                     && oracle.borrow().may_be_trimmed(*offset) =>
@@ -349,8 +356,9 @@ fn check_reported_damage(world: &World, partition: usize, report: &OpenReport) {
                 if report.damage[0] == OpenDamage::Manifest
                     && world.injected_faults.borrow().has_errors_in(IoOp::Read)
                     && oracle.borrow().known_end() <= *offset => {}
-            // A torn tail that recovery must not truncate, because it could not read the bytes
-            // after it or the durable mark.
+            // A torn tail is reported as corruption if recovery could not read the bytes after it,
+            // or the manifest with the durable mark. Recovery then cannot prove that truncating is
+            // safe.
             OpenDamage::Corrupt { segment, position, .. }
                 if (has_unreadable_bytes_after(world, report, *segment, *position)
                     || world.injected_faults.borrow().has_errors_in(IoOp::Read)

@@ -97,7 +97,8 @@ pub(crate) fn flip_log_bit(world: &World, partition: usize, rng: &mut Rng) {
     }
 }
 
-/// Corrupts or deletes index files between two processes.
+/// Corrupts or deletes index files. Called after a simulated process has crashed, before the next
+/// one starts.
 pub(crate) fn corrupt_indexes(world: &World, rng: &mut Rng) {
     update_oracles(world);
     for partition in 0..world.partitions.len() {

@@ -60,7 +60,8 @@ pub(crate) enum AppendOutcome<T> {
     ShardClosed,
     /// The partition failed to open, so it is not served.
     Unopened(IoCause),
-    /// The directory still holds this other incarnation, so nothing was stored.
+    /// The partition's directory still belongs to the incarnation with this number, not the current
+    /// one. Nothing was stored.
     OtherIncarnation(u64),
     /// An error that no injected fault can cause.
     Bug(String),
@@ -95,7 +96,7 @@ pub(crate) enum ControlFailure {
     Bug(#[expect(dead_code, reason = "for the message")] String),
 }
 
-/// Receives the result of an append to a direct partition.
+/// Receives the result of an append to a partition that is used without a shard.
 #[derive(Clone, Default)]
 pub(crate) struct ResponseSlot(Rc<RefCell<SlotState>>);
 
@@ -215,8 +216,9 @@ impl PartitionHandle {
         }
     }
 
-    /// Returns the offsets up to which a poll must and may serve now. With `has_faults`, the
-    /// partition may be poisoned during the poll, and then serves only written batches.
+    /// Returns the offset range that a poll must be able to read now, and the offset that it must
+    /// not read beyond. With `has_faults`, the partition may be poisoned during the poll, so only
+    /// batches that are already written are required.
     pub(crate) fn poll_bounds(
         &self,
         marks: Watermarks,
@@ -235,7 +237,7 @@ impl PartitionHandle {
     }
 }
 
-/// Classifies the result of an append or flush on a direct partition.
+/// Classifies the result of an append or flush on a partition that is used without a shard.
 fn classify_append<T>(result: Result<T, AppendError>) -> AppendOutcome<T> {
     match result {
         Ok(value) => AppendOutcome::Ok(value),

@@ -9,8 +9,8 @@ use crate::handle::PartitionHandle;
 use crate::probes::Probe;
 use crate::world::World;
 
-/// The idle time before the checks. It exceeds three retention passes of a shard, and any
-/// `flush_after`.
+/// How long the engine is left idle before it is checked. This is long enough for a shard to run
+/// three retention passes, and exceeds every `flush_after` that the simulator configures.
 const IDLE_US: u64 = 3_000_000;
 /// A retention pass that takes longer than this is overdue.
 const RETENTION_PASS_MAX_US: u64 = 1_500_000;
@@ -49,8 +49,9 @@ pub(crate) async fn check_retention(world: &World, partition: usize) {
     if !rule.keeps_all() {
         part.oracle.borrow_mut().reset_consumer_barrier();
         if matches!(handle, PartitionHandle::Direct(_)) {
-            // Record the rule before the call, because a crash can interrupt the call after the
-            // start has moved.
+            // Give the oracle the rule before calling `apply_retention`. A crash may interrupt that
+            // call after it has deleted segments, and the oracle must then accept the log's new
+            // start.
             part.oracle.borrow_mut().set_retention_rule(rule);
         }
     }
@@ -80,7 +81,8 @@ pub(crate) async fn check_retention(world: &World, partition: usize) {
     }
     // Files that could not be removed stay until the partition is next opened.
     segments.retain(|(first, _)| *first >= marks.start());
-    // A failed roll may leave an empty file. Journaled appends do not complete the roll.
+    // A failed segment roll may leave an empty file for the next segment. Appends that go to the
+    // journal do not complete the roll, so that file is not the active segment and is ignored.
     if world.params.uses_journals && world.injected_faults.borrow().has_faults() {
         segments.pop_if(|(_, len)| *len == 0);
     }

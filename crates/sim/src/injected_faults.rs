@@ -16,7 +16,7 @@ const SMALL_POOL_BYTES: usize = 1 << 20;
 /// The faults that were injected into the current process.
 #[derive(Debug, Default)]
 pub(crate) struct InjectedFaults {
-    /// The injected errors, as pairs of errno and operation.
+    /// The operation is an `IoOp` cast to `u8`.
     injected: BTreeSet<(i32, u8)>,
     /// Disk space was limited.
     pub(crate) may_be_full: bool,
@@ -31,8 +31,8 @@ pub(crate) struct InjectedFaults {
 impl InjectedFaults {
     /// Returns the faults that follow from the parameters alone.
     pub(crate) fn from_params(params: &Params) -> Self {
-        // In a small pool, other requests may take every freed buffer first. A wait then fails
-        // after a second.
+        // In a small pool, a request that waits for a buffer can starve because other requests take
+        // each freed buffer first. It then times out after a second.
         let may_lack_buffers = params.pool_bytes < SMALL_POOL_BYTES;
         InjectedFaults {
             may_lack_buffers,
@@ -83,8 +83,8 @@ impl InjectedFaults {
         let descriptors = self.may_lack_descriptors && cause.errno == Some(errno::EMFILE);
         let full = self.may_be_full && cause.errno == Some(errno::ENOSPC);
         let buffers = self.may_lack_buffers && cause.kind == ErrorKind::WouldBlock;
-        // Recovery fails instead of skipping unreadable bytes if journaled batches belong at that
-        // position.
+        // Recovery normally skips unreadable bytes of a segment. If batches from the journal must
+        // be replayed at that position, it fails instead, with a read error that has no errno.
         let blocks_replay = self.has_journals
             && self.has_errors_in(IoOp::Read)
             && cause == IoCause { op: IoOp::Read, errno: None, kind: ErrorKind::Other };

@@ -48,7 +48,8 @@ pub(crate) fn damage_journal(world: &World, rng: &mut Rng) {
         0 => vec![],
         1 => vec![rng.below(64) + slot * rng.below(2)],
         2 => vec![rng.below(64), slot + rng.below(64)],
-        // The header of the record, or of its group.
+        // A byte just before the batch: in the header of its journal record, or in the header of
+        // the group of records that were written together.
         3..6 => vec![start - rng.between(1, 72)],
         _ => vec![rng.between(start, end - 1)],
     };
@@ -102,8 +103,9 @@ pub(crate) fn report_losses(world: &World, number: u32) -> bool {
                 oracle.allow_end_at_journal_loss();
             }
         }
-        // If the journal has lost records, a gap left by a torn write is indistinguishable from
-        // that loss.
+        // Once the journal has lost records to damage, recovery cannot tell whether another gap is
+        // damage too or only a torn write. Unsynced batches may then be missing from the middle of
+        // the log.
         if let Some(end) = ends.last().filter(|_| !now.lost.is_empty()) {
             oracle.allow_torn_journal_below(*end);
         }

@@ -1,5 +1,6 @@
-//! Manages the journals of one process in the same steps as the engine: read, restore, open,
-//! remove, create, start.
+//! Manages the journals of one simulated process in the same steps as the engine: read the old
+//! journals, hand their batches to the shards, open the partitions, remove the old files, then
+//! create and start new journals.
 //!
 //! Each shard has a journal, and the partitions without a shard share another. The catalog is
 //! modelled as an in-memory set of file numbers that survives every crash.
@@ -42,7 +43,7 @@ pub(crate) struct JournalLedger {
     shard_count: Cell<usize>,
     /// The records that injected damage has destroyed.
     pub(crate) lost_records: RefCell<LostRecords>,
-    /// The old files are being replaced.
+    /// The previous process's journal files are being removed and new ones created.
     pub(crate) is_replacing: Cell<bool>,
 }
 
@@ -185,8 +186,8 @@ impl Journals {
                 }
             };
             match read {
-                // An unreadable block is reported as damage, not as a torn write. The read is
-                // retried.
+                // An injected read error made the journal look damaged, because an unreadable block
+                // is reported as damage. The data is intact, so read it again.
                 Ok(read)
                     if (read.loss.is_some() || read.damaged_batches > 0)
                         && world.sim.disk().failures(IoOp::Read) > failures =>
@@ -293,7 +294,8 @@ impl Journals {
         Ok(())
     }
 
-    /// Hits a probe for each journal that has stopped accepting batches without a fault.
+    /// Counts `Probe::JournalStalled` for each journal that has stopped accepting batches without
+    /// an I/O error.
     pub(crate) async fn probe_stalls(&self, world: &World) {
         for stats in self.stats(world).await {
             let is_stalled = !stats.is_active && stats.batches > 0 && stats.faults == 0;

@@ -23,7 +23,7 @@
 //!
 //! ```
 //! let report = corelog_sim::run(7, 60).unwrap_or_else(|failure| panic!("{failure}"));
-//! assert_eq!(corelog_sim::run(7, 60).unwrap().hash, report.hash);
+//! assert_eq!(corelog_sim::run(7, 60).unwrap().history_hash, report.history_hash);
 //! ```
 #![forbid(unsafe_code)]
 

@@ -73,7 +73,7 @@ impl PartitionHandle {
         }
     }
 
-    /// Trims the start of the log. Returns `None` unless the partition is direct.
+    /// Trims the start of the log. Returns `None` for a partition on a shard.
     pub(crate) async fn trim(&self, up_to: u64) -> Option<Result<Trimmed, ControlFailure>> {
         let PartitionHandle::Direct(log) = self else { return None };
         Some(log.trim(up_to).await.map_err(|error| classify_trim_error(&error)))
@@ -100,8 +100,8 @@ impl PartitionHandle {
         })
     }
 
-    /// Runs one retention pass on a direct partition. Returns `None` for other partitions, whose
-    /// shard does that itself.
+    /// Runs one retention pass on a partition without a shard. Returns `None` for other partitions,
+    /// whose shard does that itself.
     pub(crate) async fn apply_retention(
         &self,
         rule: Retention,

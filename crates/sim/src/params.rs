@@ -20,7 +20,8 @@ pub(crate) enum AccessPath {
     Direct,
     /// A `Client` of the shards, through the mailbox.
     Client,
-    /// `Producer`s of the shards, which keep their order across `Busy`.
+    /// A `Producer`, which keeps its appends in order even if one is refused with `Busy` and
+    /// retried.
     Producer,
     /// A `ShardContext`: code on the owning shard.
     Context,
@@ -112,16 +113,17 @@ impl Params {
             (0..count).map(|_| PartitionParams::random(rng)).collect();
         let faults = FaultParams::random(rng);
         if faults.bit_flips || faults.bad_writes || faults.io_errors {
-            // Bytes that recovery could not read may be torn, and stay in the log. Without
-            // `verify_reads`, polls are allowed to serve such damage.
+            // These faults can leave damaged bytes in the log. Even a read error can, because
+            // recovery does not truncate a torn tail that it could not read. Polls would be allowed
+            // to return such bytes without `verify_reads`.
             partitions.iter_mut().for_each(|partition| partition.config.verify_reads = true);
         }
         let write_bytes = one_of(rng, &[4 << 10, 8 << 10, 64 << 10, 256 << 10, 1 << 20]);
         let cache_bytes = one_of(rng, &[0, 8 << 10, 64 << 10, 1 << 20, 16 << 20]);
         let shards = one_of(rng, &[1, 1, 2]);
-        // A partition needs a minimum of buffers to make progress. Add all caches, because the
-        // simulated shards share one pool and cannot evict from each other's caches. Real shards
-        // have a pool each.
+        // Each partition needs some buffers to make progress. The pool must have that much left
+        // when every cache is full, because the simulated shards share one pool and cannot evict
+        // from each other's caches. Real shards have a pool each.
         let min_pool_bytes =
             count * (8 << 10) + if count > 1 { (shards + 1) * cache_bytes } else { 0 };
         let processes = rng.between(2, 4);
@@ -168,8 +170,9 @@ impl Params {
     pub(crate) fn random_journaled(rng: &mut Rng) -> Self {
         let mut params = Params { uses_journals: true, shards: 3, ..Params::random(rng) };
         let count = one_of(rng, &[1, 2, 2, 3, 3, 5]);
-        // Direct partitions never share a journal with partitions on a shard, so most runs use only
-        // one of the two kinds.
+        // The aim is to have several partitions share a journal. Partitions without a shard
+        // (`Direct`) never share one with partitions on a shard, so most runs use only one of the
+        // two kinds.
         let access_paths: &[AccessPath] = match rng.below(5) {
             0 | 1 => &[AccessPath::Direct],
             2 | 3 => &[AccessPath::Client, AccessPath::Producer, AccessPath::Context],
@@ -188,8 +191,9 @@ impl Params {
                 5 => BatchSizes { max_messages: 5, max_bytes: 20_000, large_one_in: 1_000 },
                 _ => BatchSizes { max_messages: 2, max_bytes: 60_000, large_one_in: 1_000 },
             };
-            // After a burst, a partition bypasses the journal for a second, so larger batches need
-            // longer pauses.
+            // A partition that receives many bytes in a short time bypasses the journal for a
+            // second. Larger batches therefore need longer pauses to keep going through the
+            // journal.
             let min_pause_us = if partition.batch_sizes.max_bytes > 1_500 { 10_000 } else { 300 };
             partition.max_pause_us =
                 one_of(rng, &[300, 3_000, 10_000, 30_000, 60_000]).max(min_pause_us);

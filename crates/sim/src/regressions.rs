@@ -1,4 +1,5 @@
-//! Scripted runs that `tests/sim` calls. As unit tests they would compile all of storage a second time.
+//! Regression scenarios with fixed steps, which the tests in `tests/sim` call. They are not unit
+//! tests, because a unit test binary would compile the generic storage code a second time.
 
 use std::rc::Rc;
 
@@ -57,8 +58,9 @@ pub fn a_crash_may_interrupt_the_final_retention_pass() {
     assert!(oracle.borrow().start() > 0, "the pass has moved the start");
 }
 
-/// Panics if the oracle rejects the start that a failed deletion has set, because of a consumer
-/// offset that was stored afterwards.
+/// A deletion advances the log's start but fails to remove the files, and a consumer then stores an
+/// offset below the new start. Panics if the oracle mistakes this for a deletion of unread
+/// messages.
 pub fn a_deletion_that_fails_to_remove_files_still_moves_the_start() {
     let (world, consumer) = (world_with_sealed_segments().0, consumer_key(0));
     let oracle = &world.partitions[0].oracle;

@@ -357,7 +357,7 @@ fn run_process_and_crash(world: &Rc<World>, rng: &mut Rng) {
     }
 }
 
-/// Hits a probe for each kind of operation that was in flight at a crash.
+/// Counts a coverage probe for each kind of operation that was in flight at a crash.
 fn hit_crash_probes(world: &World, opened: bool) {
     if !opened {
         world.hit(Probe::CrashInOpen);
@@ -457,8 +457,8 @@ async fn replace_journals(world: &Rc<World>, engine: &Rc<Engine>, rng: &mut Rng)
     }
 }
 
-/// Runs a process after a journal loss that the operator has not accepted. The affected partitions
-/// must be read-only.
+/// The body of a process that starts with a damaged journal, without the operator's consent to
+/// continue despite lost batches. Checks that the affected partitions are read-only.
 async fn run_with_unaccepted_loss(world: &Rc<World>, engine: &Engine, rng: &mut Rng) {
     for (partition, part) in world.partitions.iter().enumerate() {
         read_all(world, partition, rng).await;

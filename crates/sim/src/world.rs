@@ -64,7 +64,8 @@ pub(crate) struct World {
     probes: RefCell<Probes>,
     failure: RefCell<Option<Violation>>,
     main: RefCell<Option<Waker>>,
-    /// Segments roll by age, and size limits apply at every seal.
+    /// Whether the operator actor makes segments roll by age, and has the retention size limit
+    /// applied whenever a segment is sealed.
     pub(crate) eager_retention: bool,
     pub(crate) sync_interval: Option<std::time::Duration>,
     /// The highest time that the clock has ever shown.

@@ -20,7 +20,7 @@ use crate::run::NO_APPEND_NOTE;
 use crate::run_error::RunError;
 use crate::stats::{mb_per_s, overall_rate};
 
-/// How long after the end of a timed phase overdue appends are still sent.
+/// How long producers that are behind schedule may keep sending after a timed phase has ended.
 const OVERDUE_GRACE_PERIOD: Duration = Duration::from_secs(10);
 
 /// The maximum number of outstanding appends per producer in an open loop.
@@ -53,10 +53,11 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
     ) -> Result<(), RunError> {
         let settings = self.settings;
         if settings.catch_up_consumers > 0 {
-            // Catch-up consumers must read from the disk, so write a backlog and reopen the engine.
+            // Catch-up consumers must read from the disk, so write their data first, and reopen the
+            // engine to empty its buffers.
             self.ensure_engine_open(state)?;
-            // With --duration the plan is large enough to fill the disk, so the backlog is limited
-            // to that duration too.
+            // This load keeps the time limit of `--duration`. With that flag the plan has enough
+            // batches to fill the disk, so only the time limit stops the producers.
             let load =
                 ProducerLoad { schedule: None, warm_up: Duration::ZERO, ..self.producer_load() };
             let context = self.round_context(state.number, &self.content);
@@ -163,8 +164,8 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
         let cadence = match engine_syncs {
             Some(syncs) => SyncPlan {
                 syncs: (syncs as f64 * ceiling_bytes as f64 / engine_bytes as f64).round() as u64,
-                // Like the engine, allow one sync in flight per partition. The limit applies to
-                // each ring.
+                // Like the engine, allow one sync in flight per partition. This limit is per
+                // io_uring instance, so the partitions are divided among the rings.
                 in_flight_max: u64::from(settings.partitions)
                     .div_ceil(settings.baseline_shape.rings as u64),
             },

@@ -27,8 +27,8 @@ use crate::run_error::RunError;
 use crate::stats::{mb_per_s, overall_rate};
 use crate::usage::{ResourceUsage, UsageMeter};
 
-/// The largest difference between the baseline rates before and after a phase that causes no
-/// warning, as a fraction of the larger rate.
+/// The report warns if the baseline rates before and after a phase differ by more than this
+/// fraction of the larger rate.
 const BASELINE_CHANGE_MAX: f64 = 0.3;
 
 /// Runs rounds, and holds the state that all rounds share.
@@ -39,7 +39,6 @@ pub(super) struct RoundRunner<'a, O> {
     pub(super) interrupt: &'a Interrupt,
     pub(super) live: &'a LiveCounters,
     pub(super) content: Content,
-    /// The batch contents for the durable phases.
     pub(super) durable_content: Content,
     pub(super) plan: Plan,
     /// The scheduled rate; None in a closed loop.
@@ -48,7 +47,6 @@ pub(super) struct RoundRunner<'a, O> {
     /// The number of bytes that the raw I/O baseline of the append and poll phases transfers.
     pub(super) baseline_bytes: u64,
     pub(super) matched_baseline: Option<MatchedBaseline>,
-    /// When the run began.
     pub(super) run_start: Instant,
 }
 

@@ -20,8 +20,8 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
         self.close_engine(state)?;
         self.measure_startup(state, results, "open_clean", false)?;
         self.close_engine(state)?;
-        // With --duration the plan is large enough to fill the disk, so the child appends no more
-        // batches than this round has already sent.
+        // Limit the child process to as many batches as this round has already sent. The plan alone
+        // is no safe limit: with `--duration` it has enough batches to fill the disk.
         let batches = self.plan.timed_batches().min(state.sent.total());
         let appender = WriterProcess {
             settings: self.settings,

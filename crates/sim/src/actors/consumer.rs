@@ -79,7 +79,8 @@ async fn store_offset(
     let (min_offset, end) = match (params.rewinds, next) {
         (true, _) | (false, Some(None)) => (0, before.allowed_end + 1),
         (false, Some(Some(stored))) => (stored, before.allowed_end + 1),
-        // The stored offset is unknown, so a store could lower it by accident. Read it first.
+        // This consumer must never lower its offset, but the oracle does not know the stored value.
+        // Read it instead of storing one.
         (false, None) => return check_stored_offset(world, partition, handle, consumer).await,
     };
     let offset = match rng.below(6) {
@@ -113,7 +114,8 @@ async fn store_offset(
         OffsetOutcome::Ok(()) if after.is_some_and(|after| offset >= after.allowed_end) => {
             world.fail(format!("partition {partition}: offset {offset} is not there, and stored"));
         }
-        // Another consumer's offset may have counted towards the limit and been deleted before this
+        // The refusal is wrong only if no other consumer tried to store an offset meanwhile. Such
+        // an offset could have filled the consumer limit, even if it was deleted again before this
         // response arrived.
         OffsetOutcome::TooManyConsumers
             if !is_at_limit

@@ -241,8 +241,9 @@ async fn disturb_clock(world: &World, rng: &mut Rng) {
     if rng.chance(1, 3) {
         world.log_event("the ceiling of the clock is held");
         clock.hold_ceiling(true);
-        // The clock's timestamp upper bound is up to two seconds ahead of the current time. Step
-        // the clock so that it can reach the bound.
+        // `hold_ceiling` freezes the upper bound for batch timestamps, which is up to two seconds
+        // ahead of the current time. Step the clock forward so that it may reach the bound, which
+        // makes appends wait.
         clock.step(rng.between(0, 3_000_000) as i64);
         world.latest_us();
         world.sleep_us(rng.between(1_000, 100_000)).await;

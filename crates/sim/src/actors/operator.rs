@@ -99,8 +99,8 @@ async fn trim(world: &World, partition: usize, rng: &mut Rng) {
     check_trim(world, partition, "trim", result, Probe::Trimmed);
 }
 
-/// Sends the topic's retention rule and consumer groups to the partition. A direct partition
-/// applies the rule immediately.
+/// Sends the topic's retention rule and consumer groups to the partition. A partition without a
+/// shard applies the rule immediately.
 async fn apply_retention(world: &World, partition: usize, rng: &mut Rng) {
     let Some(handle) = world.handle(partition) else { return };
     let params = world.params.partition(partition);
@@ -114,7 +114,9 @@ async fn apply_retention(world: &World, partition: usize, rng: &mut Rng) {
     if world.eager_retention {
         let mut policy = Policy::default();
         policy.roll_by_age = true;
-        // Once a shard applies the rule by itself, the oracle expects the start to move at any time.
+        // A size limit in the policy deletes segments whenever one is sealed. Set it only if the
+        // shard already runs retention in the background, because only then does the oracle allow
+        // deletions at any time.
         policy.sealed_bytes =
             params.retention.sealed_bytes.filter(|_| part.has_retention_rule.get());
         handle.set_policy(policy);
@@ -139,7 +141,8 @@ async fn apply_retention(world: &World, partition: usize, rng: &mut Rng) {
         }
     };
     set_deletion_pending(true);
-    // The simulator reuses group ids, so `next_group` is 0 and no id is retired for good.
+    // A group id below `next_group` that is not in `groups` would count as permanently deleted. The
+    // simulator reuses group ids, so it passes 0.
     let follow = Follow { retention: params.retention, groups: kept.into(), next_group: 0 };
     let was_sent = handle.send_topic_settings(&follow);
     world.log_event(&format!("p{partition} follows {follow:?}: {was_sent}"));

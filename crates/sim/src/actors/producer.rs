@@ -109,8 +109,9 @@ async fn append_with_retries(
     while producer.is_behind() && !world.winding_down.get() {
         world.sleep_us(pause_us).await;
         pause_us = (pause_us * 2).min(10_000);
-        // An append that waits for an open may be acknowledged before the oracle learns of the
-        // open, and would then count as recovered.
+        // Do not retry while the partition is being opened. The shard would queue the append and
+        // might acknowledge it before the open is reported to the oracle, which would mistake the
+        // batch for one that recovery found.
         if world.partitions[partition].is_opening.get() {
             continue;
         }

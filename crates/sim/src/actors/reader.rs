@@ -190,7 +190,9 @@ impl AutoCommit {
         match outcome {
             PollOutcome::Ok(response) if response.messages > 0 => {
                 world.hit(Probe::AutoCommitted);
-                // Another consumer may have stored an offset and deleted it again during the poll.
+                // The commit may have been refused because of the consumer limit. That is possible
+                // even if the limit is not reached now, since another consumer may have stored an
+                // offset and deleted it again during the poll.
                 let too_many = world.params.partition(partition).consumers
                     > world.params.limits.consumers
                     && (is_full || oracle.offset_attempts() != attempts_before);
@@ -293,8 +295,9 @@ impl LongPoll {
             }
             return Ok(());
         }
-        // A read may be slow, so a late response is a violation only if `max_wait` is too long for
-        // that to explain it.
+        // Messages were available halfway through the wait, so the poll must return some before it
+        // times out. Lateness counts only with a long `max_wait`, because an injected read delay
+        // could use up a short one.
         if response.messages == 0 || (max_wait >= LONG_WAIT && waited >= max_wait) {
             return Err(format!(
                 "{from:?} was there after half of {max_wait:?}; {} messages after {waited:?}",

@@ -38,12 +38,13 @@ struct OffsetUpdate {
 #[derive(Debug, Clone)]
 struct OffsetHistory {
     updates: Vec<OffsetUpdate>,
-    /// The number of the attempt at `updates[0]`. Opening the partition rebuilds `updates` and
-    /// invalidates earlier numbers.
+    /// Attempts to store an offset are numbered consecutively, and this is the number of
+    /// `updates[0]`. Opening the partition rebuilds `updates`, after which responses to
+    /// lower-numbered attempts are ignored.
     first_attempt: usize,
-    /// The current value is one of `updates[current_from..]`.
+    /// The current value is that of the update at this index of `updates`, or of a later one.
     current_from: usize,
-    /// The value after a crash is one of `updates[durable_from..]`.
+    /// The value after a crash is that of the update at this index of `updates`, or of a later one.
     durable_from: usize,
     /// Nothing was stored since the partition was opened, so a read returns the value recovered
     /// from disk.
@@ -280,9 +281,9 @@ impl Oracle {
         history.updates.extend(after.into_iter().map(|value| OffsetUpdate { value, at_us }));
     }
 
-    /// Checks the offset that a read returned for `consumer`. `external_changes` is the value of
-    /// [`Oracle::external_offset_changes`] when the request was sent. Returns true if a crash lost
-    /// a newer offset.
+    /// Checks the offset that a read returned for `consumer`. `version_at_request` is the value of
+    /// [`Oracle::group_deletion_version`] when the request was sent. Returns true if a crash lost a
+    /// newer offset.
     pub(crate) fn check_stored_offset(
         &mut self,
         consumer: ConsumerKey,

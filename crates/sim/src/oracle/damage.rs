@@ -1,5 +1,5 @@
-//! The oracle's model of injected damage. It determines which batches may be missing, and excuses
-//! no others.
+//! The oracle's model of injected damage. It determines which batches may be missing because of
+//! that damage. Any other missing batch is a violation.
 //!
 //! Damage is recorded as byte ranges of segment files. Batches are stored back to back, so the
 //! lengths of the preceding batches determine which batches a range affects.
@@ -26,15 +26,13 @@ pub(crate) struct CorruptionReport {
 pub(super) struct KnownDamage {
     /// Each entry is a segment's first offset and a damaged byte range of its file.
     damaged_ranges: Vec<(u64, Range<u64>)>,
-    /// First offsets of all segments.
     segments: BTreeSet<u64>,
     /// The next recovery may truncate the log from this offset, because it treats damage above the
     /// durable mark as a torn tail.
     truncatable_from: Option<u64>,
     /// The offset ranges whose batches were lost to journal damage.
     lost_from_journal: Vec<Range<u64>>,
-    /// The first offset that was lost to journal damage since the last recovery. The next field
-    /// says whether the log may end there.
+    /// The first offset that was lost to journal damage since the last recovery.
     journal_loss: Option<u64>,
     ends_at_journal_loss: bool,
 }
@@ -81,8 +79,9 @@ impl Oracle {
         self.damage.lost_from_journal.push(offsets);
     }
 
-    /// Records a gap that replay left before the journal's batches. It is accepted only if damage
-    /// allowed recovery to truncate the log there.
+    /// Records that recovery reported missing offsets between the end of the segments and the
+    /// batches that it replayed from the journal. The gap is allowed only if injected damage let
+    /// recovery truncate the log at or before it.
     pub(crate) fn record_replay_gap(&mut self, gap: Range<u64>) {
         if self.damage.truncatable_from.is_some_and(|from| from <= gap.start) {
             self.damage.lost_from_journal.push(gap);
@@ -103,9 +102,11 @@ impl Oracle {
             .extend((self.kill_safe_end < end).then_some(self.kill_safe_end..end));
     }
 
-    /// Infers whether an interrupted recovery skipped unreadable bytes and continued the log in a
-    /// new segment. The evidence is an `end` beyond all possible appends, or the segment's presence
-    /// in the `recorded` damage.
+    /// A recovery may skip unreadable bytes, continue the log in a new segment, and crash before it
+    /// reports that. This detects the case afterwards, and records the skipped bytes as damage.
+    /// Either the log's `end` is higher than all sent batches can account for, or it is above the
+    /// known end and the segment is in `recorded`, the segments that earlier recoveries found
+    /// damaged.
     pub(crate) fn infer_skipped_bytes(&mut self, end: u64, recorded: &[u64]) {
         let unacknowledged = self.sent.iter().filter(|sent| sent.state == BatchState::Unknown);
         let max_messages: usize = unacknowledged.map(|sent| sent.batch.frame_ends.len()).sum();
@@ -205,7 +206,8 @@ impl Oracle {
     fn may_be_hidden_by_damage(&self, offset: u64) -> bool {
         let segment = self.damage.segment_of(offset);
         let batch = self.known_batches_in(segment).find(|(_, end, _)| *end > offset);
-        // A batch with an unknown position follows a gap, so any damage in the segment may hide it.
+        // If the oracle does not know the batch's position in the file, any damage in the segment
+        // may precede the batch and hide it.
         let end = batch.map_or(u64::MAX, |(_, _, bytes)| bytes.end);
         self.damage.ranges_in(segment).any(|damaged| damaged.start < end)
             || self.damage.lost_from_journal.iter().any(|lost| lost.contains(&offset))

@@ -78,7 +78,7 @@ pub(crate) struct Oracle {
     log: BTreeMap<u64, LogEntry>,
     retention: retention::RetentionState,
     consumers: consumers::ConsumerOffsets,
-    /// The partition's current incarnation. The next field is the first call that can belong to it.
+    /// The partition's current incarnation.
     incarnation: u64,
     first_call_of_incarnation: usize,
     /// Everything below this offset must survive a kill.
@@ -90,17 +90,16 @@ pub(crate) struct Oracle {
     flushed: [usize; 2],
     /// The log's end when it was last opened. Later appends get offsets from here on.
     end_at_open: u64,
-    /// The number of calls before the partition was last opened.
     first_call_since_open: usize,
-    /// The highest timestamp that was ever seen. The next field is its value when the partition was
-    /// last opened.
+    /// The highest batch timestamp that was ever seen.
     time_max: u64,
     time_max_at_open: u64,
     damage: damage::KnownDamage,
 }
 
-/// The bounds of a log when a request was issued. Concurrent callers may receive their responses
-/// in either order, so only responses received before a request constrain it.
+/// The start and end offsets of a log, as the oracle knew them when a request was issued. The
+/// response is checked against these and not against the latest values, because responses to
+/// concurrent requests may arrive in any order.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ObservedBounds {
     pub(crate) start: u64,

@@ -46,7 +46,7 @@ pub(crate) struct PollResponse {
     pub(crate) next_offset: u64,
 }
 
-/// The properties of a checked response, which are used for probes.
+/// The properties of a checked response that the coverage probes count.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct PollSummary {
     pub(crate) batches: u64,

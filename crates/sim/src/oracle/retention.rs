@@ -22,9 +22,11 @@ pub(super) struct RetentionState {
     was_deletion_requested: bool,
     /// The rule that was in force, if any.
     rule: Option<Retention>,
-    /// Retention and deletions must not remove messages after this offset. It is the highest value
-    /// that the lowest stored consumer offset may have had since the last reset. `None` if possibly
-    /// no consumer had an offset.
+    /// Retention and deletions must not remove messages after this offset, because the slowest
+    /// consumer has not read them. The oracle does not know exactly when a deletion ran, so this is
+    /// the highest offset that the slowest consumer may have had since
+    /// `reset_slowest_consumer_bound`. `None`, meaning no limit, if at some point no consumer may
+    /// have had an offset.
     consumer_barrier: Option<u64>,
 }
 
@@ -149,7 +151,8 @@ impl Oracle {
         start: u64,
         latest_us: u64,
     ) -> Result<(), Violation> {
-        // A trim request covers the batches below this offset, whatever their age.
+        // Batches below `max_trim_offset` may have been deleted by an explicit trim, so only later
+        // batches must have expired.
         let trimmed = from.max(self.retention.max_trim_offset);
         let unexpired = rule.expiry.and_then(|expiry| {
             let expiry_us = expiry.as_micros() as u64;

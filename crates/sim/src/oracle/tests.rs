@@ -239,8 +239,8 @@ fn the_log_must_start_at_a_possible_batch_boundary() {
     let begins = |offsets: &[u64], start: u64| {
         let mut oracle = oracle_with_pending_appends([Ack::Written; 3]);
         for (number, offset) in offsets.iter().enumerate() {
-            // The last offset belongs to the last call, so any call in between stays
-            // unacknowledged.
+            // The last of `offsets` always acknowledges the third append. With only two offsets,
+            // the second append therefore stays unacknowledged.
             let call = if number + 1 == offsets.len() { 2 } else { number };
             oracle.record_ack(call, appended(*offset, 10 + *offset)).unwrap();
         }
@@ -336,7 +336,8 @@ fn an_offset_read_during_a_group_deletion_may_be_stale() {
     oracle.set_offset_deletion_pending(consumer_key(1), false);
     oracle.check_stored_offset(consumer_key(1), Some(1), changes_at_request).unwrap();
     assert!(oracle.may_have_no_offset(consumer_key(1)));
-    // A read that is sent after the deletion determines the offset.
+    // Once a read that was sent after the deletion returns an offset, the oracle accepts no other
+    // value.
     check_offset(&mut oracle, consumer_key(1), Some(1)).unwrap();
     assert!(!oracle.may_have_no_offset(consumer_key(1)));
     check_offset(&mut oracle, consumer_key(1), None).unwrap_err();
@@ -371,8 +372,8 @@ fn a_new_incarnation_keeps_no_batches_or_offsets_of_the_old_one() {
     oracle.check_poll(&poll, &served_batch(0, 0, 10), bounds(1)).unwrap_err();
 }
 
-/// A killed process's last offset may revert to an older one, until the process that recovered it
-/// has made it durable.
+/// A consumer offset that was written but not synced survives a kill. Until the next process has
+/// made it durable, another crash may still revert it to the previous offset.
 #[test]
 fn a_recovered_offset_becomes_durable_after_a_delay_or_a_close() {
     let later = |aged_us: Option<u64>, closed: bool, reported: u64| {

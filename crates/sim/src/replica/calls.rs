@@ -33,7 +33,8 @@ pub(super) enum ErrorClass {
     Unchanged,
     /// After an I/O error, the request may have taken effect.
     Unknown,
-    /// A read reached a hole that ends at this offset.
+    /// A read reached a range of offsets whose batches the replica does not have. The range ends at
+    /// this offset.
     Hole(u64),
     /// An error that nothing in this scenario can cause, such as damage.
     Impossible,

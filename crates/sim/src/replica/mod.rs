@@ -1,6 +1,6 @@
 //! The replica scenario: one partition on one shard, with pipelined requests, I/O errors and
-//! crashes. The seed enables the journal, tiering and holes (offsets whose batches only the peers
-//! have) independently.
+//! crashes. Each seed decides separately whether to use the journal, tiering, and holes. A hole is
+//! a range of offsets in the log whose batches only other replicas (the peers) have.
 //!
 //! | file | job |
 //! | --- | --- |
@@ -78,7 +78,8 @@ fn run_processes(world: &World, rng: &mut Rng) -> CheckResult {
     for number in 0..=last {
         world.log_event(&format!("process {number} starts"))?;
         let mut process = Process::start(world, rng.fork());
-        // The first recovery creates the partition, and the last process must work without faults.
+        // Two parts of a run have no faults: the first process's open, which creates the partition,
+        // and the whole last process, which checks the final state.
         let ended = world.sim.run_until_halt(STEPS_MAX, process.run(number > 0, number < last));
         match ended {
             Some(checked) => checked?,

@@ -41,8 +41,8 @@ impl fmt::Debug for ReadResult {
 /// One possible log.
 #[derive(Debug, Clone, Default)]
 pub(super) struct LogModel {
-    /// The batches from `initial_start` to `end`. Trimmed batches are kept, because a read may
-    /// overtake a trim.
+    /// The batches from `initial_start` to `end`. Trimmed batches are kept, because a read that was
+    /// sent after a trim may run before it and still return them.
     pub(super) batches: Vec<Rc<Batch>>,
     /// The start after the last recovery or reset.
     pub(super) initial_start: u64,
@@ -58,8 +58,8 @@ pub(super) struct LogModel {
     durable: u64,
     /// An interrupted truncation or reset may have removed the written batches in this range.
     interrupted_truncation: Range<u64>,
-    /// Offsets that may be unreadable, because `expect_offsets` reserved them instead of an append
-    /// storing them.
+    /// Offsets that may be unreadable. `expect_offsets` added them to the log without their
+    /// batches, which must still be fetched from a peer.
     pub(super) holes: BTreeSet<u64>,
 }
 
@@ -207,10 +207,12 @@ pub(super) struct Oracle {
     possible: Vec<LogModel>,
     /// Requests without a response, oldest first.
     pending: VecDeque<Request>,
-    /// The logs that were possible at the start of the pipeline, and after each response since.
+    /// Every state that the log may have had while the current group of pipelined requests ran:
+    /// those before the first request, followed by those after each response.
     past_logs: Vec<LogModel>,
-    /// The pipeline's reads, each with an index into `past_logs`. A read may match the log at that
-    /// index or any later one.
+    /// The reads among the current pipelined requests, each with an index into
+    /// `log_states_during_pipeline`. A read's result must match the state at that index or a later
+    /// one.
     reads: Vec<(usize, Request, ReadResult)>,
 }
 
@@ -225,7 +227,8 @@ impl Oracle {
         &self.possible[0]
     }
 
-    /// The highest visible end of any possible log.
+    /// Returns the highest offset below which any possible log has made its messages visible to
+    /// polls.
     pub(super) fn committed(&self) -> u64 {
         self.possible.iter().map(|log| log.visible).max().unwrap_or(0)
     }
@@ -308,7 +311,8 @@ impl Oracle {
             Some(log)
         })?;
         if let Reply::Read(read) = reply {
-            // A read may miss batches that were still in flight when it began.
+            // An empty result may match any state since the first pipelined request (index 0),
+            // because earlier appends may still have been in flight when the read began.
             self.reads.push((if read.offsets.is_empty() { 0 } else { index }, request, read));
         }
         Ok(())
@@ -329,7 +333,8 @@ impl Oracle {
         self.step(LogModel::possible_after)
     }
 
-    /// Ends a pipeline and checks its reads and trims.
+    /// Checks the reads and trims of a group of pipelined requests. A request that has no response
+    /// yet counts as having an unknown outcome.
     pub(super) fn finish_pipeline(&mut self) -> CheckResult {
         while !self.pending.is_empty() {
             self.record_unknown()?;

@@ -117,7 +117,8 @@ impl<'a> Process<'a> {
                 // Long enough for the durable mark to be stored.
                 self.sleep_us(1_100_000).await;
             }
-            // A 1 µs flush timer would exhaust the step limit during a slow write.
+            // With a `flush_after` of 1 µs, the flush timer would fire so often during a delayed
+            // write that the process would exceed `TASK_POLLS_MAX`.
             let may_be_slow = world.config.flush_after > Duration::from_micros(1);
             let is_usable = if may_be_slow
                 && world.is_journaled
@@ -131,7 +132,8 @@ impl<'a> Process<'a> {
             if !is_usable {
                 self.recover().await?;
             }
-            // Crash now, because a later sync would mask a sync that the truncation omitted.
+            // Returning makes the caller crash the process. Do so right after a truncation: if it
+            // failed to sync, any later sync would hide that bug.
             if self.has_just_truncated && self.rng.chance(1, 2) {
                 break;
             }
@@ -151,7 +153,8 @@ impl<'a> Process<'a> {
         if !self.run_pipeline(script, has_faults).await? {
             return Ok(false);
         }
-        // After a large batch, batches bypass the journal for a second.
+        // After a large batch, the partition bypasses the journal for a second. Wait until it uses
+        // the journal again.
         self.sleep_us(1_100_000).await;
         for op in [IoOp::Write, IoOp::Sync] {
             self.world.sim.disk().inject(Fault::delay(Duration::from_secs(1)).of(op).on(".log"));
@@ -330,8 +333,8 @@ impl<'a> Process<'a> {
         }
     }
 
-    /// Hits the probe that `response` reaches, if any. Must be called before the response is passed
-    /// to the oracle.
+    /// Counts the coverage probe that `response` reaches, if any. This compares the response with
+    /// the oracle's previous state, so call it before the oracle records the response.
     fn hit_response_probes(&mut self, request: &Request, response: &Response) {
         let oracle = self.world.oracle.borrow();
         let (log, follows_truncation) = (oracle.log(), self.has_just_truncated);

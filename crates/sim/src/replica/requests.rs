@@ -15,8 +15,9 @@ use super::oracle::LogModel;
 use crate::batches::message_id;
 use crate::params::one_of;
 
-/// Pairs of message count and payload length. There are few, so that a replacement batch often has
-/// the same length as the original, and stale bytes after it look like a valid continuation.
+/// There are only a few batch sizes, so that a batch appended after a truncation often has the same
+/// length as the one that it replaces. If the truncation left old batches in the file, they then
+/// look like a valid continuation of the log.
 const SHAPES: &[(usize, usize)] = &[(1, 100), (1, 100), (3, 3_000), (2, 180_000), (1, 530_000)];
 
 /// A batch's timestamp is its offset times this value, plus a random amount below this value.
@@ -101,8 +102,9 @@ impl Request {
         [0, 4, 8].map(append).into()
     }
 
-    /// Returns requests that append a small batch to the journal, then a large batch beyond the
-    /// visible end, which forces a drain.
+    /// Returns requests that append a small batch, which goes to the journal, and then a batch too
+    /// large for the journal, which forces a drain. Everything before the large batch is made
+    /// visible.
     pub(super) fn drain_script(log: &LogModel, rng: &mut Rng) -> Vec<Self> {
         let mut append = |offset, len| {
             Request::Append(Rc::new(Batch::with_shape(offset, (1, len), rng)), Ack::Durable)
@@ -110,8 +112,9 @@ impl Request {
         vec![Request::SetVisible(log.end + 1), append(log.end, 100), append(log.end + 1, 180_000)]
     }
 
-    /// Adapts the request to a replicated state machine, which resets only forwards and often
-    /// learns of a commit before it has the batch.
+    /// Adapts the request to what a consensus protocol such as Raft sends. It resets the log only
+    /// to a higher offset, and often makes offsets visible (commits them) before this replica has
+    /// their batches.
     pub(super) fn adapt_to_state_machine(self, log: &LogModel, rng: &mut Rng) -> Self {
         match self {
             Request::TruncateOrReset(Cut::Reset(_)) => {

@@ -20,7 +20,6 @@ use crate::journal_tier_setup::BacklogState;
 use crate::params::one_of;
 use crate::{Probe, Probes, Scenario};
 
-/// The partition's directory.
 pub(super) const DIR: &str = "/replica";
 pub(super) const JOURNAL: &str = "/journal";
 
@@ -32,11 +31,11 @@ pub(super) struct World {
     pub(super) history: RefCell<History>,
     pub(super) probes: RefCell<Probes>,
     pub(super) is_journaled: bool,
-    /// The journal's file was created.
     pub(super) has_journal: Cell<bool>,
     pub(super) backlog: Cell<BacklogState>,
     pub(super) tier: Option<Tier>,
-    /// The repair source. The log gets holes only in runs that have peers.
+    /// The other replicas, from which missing batches are fetched. Only runs with peers create
+    /// offsets without batches.
     pub(super) peers: Option<Arc<Peers>>,
     /// The segments that are hard-linked into a backup.
     linked_segments: RefCell<BTreeSet<PathBuf>>,
@@ -98,7 +97,7 @@ impl World {
         self.sim.disk().files().iter().filter_map(|path| segment_at(path)).max().unwrap_or(0)
     }
 
-    /// Updates the backlog state and hits the probes that a disk operation reaches.
+    /// Updates `backlog`, and counts the coverage probes that a disk operation reaches.
     fn hit_event_probes(&self, event: &Event) {
         let segment = segment_at(&event.path);
         self.backlog.update(|it| it.after(event, JOURNAL.as_ref(), segment.is_some()));
@@ -118,8 +117,8 @@ impl World {
         self.probes.borrow_mut().hit(probe);
     }
 
-    /// Records the disk operations since the last call, then `event`. Fails if one of them modified
-    /// a linked segment.
+    /// Records the disk operations since the last call, then `event`. Fails if an operation
+    /// modified a segment that is hard-linked into a backup.
     pub(super) fn log_event(&self, event: &str) -> CheckResult {
         let (trace, now_us) = (self.sim.disk().trace(), self.sim.clock().elapsed().as_micros());
         self.sim.disk().clear_trace();

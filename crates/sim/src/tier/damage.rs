@@ -1,5 +1,5 @@
-//! Damages files and objects between two processes, and always leaves one intact copy of each
-//! message.
+//! Damages local files and bucket objects after one simulated process ends and before the next
+//! starts. One copy of each message is always left intact.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,7 +16,8 @@ use super::world::{INCARNATION, World};
 use crate::Probe;
 use crate::params::one_of;
 
-/// The files and objects that were damaged since both copies were last verified.
+/// The files and objects that were damaged since the local disk and the bucket were last checked to
+/// be intact.
 #[derive(Default, PartialEq, Eq)]
 pub(super) struct InjectedDamage {
     /// The first offsets of the damaged local segments.
@@ -176,7 +177,8 @@ impl World {
         });
     }
 
-    /// Checks that the manifests, all objects and all retained files of a settled node are intact.
+    /// Checks that the manifests, all objects and all retained files are intact. Call it once the
+    /// node has finished its background work.
     pub(super) fn check_repaired(&self) -> CheckResult {
         let decode = |bytes: &[u8]| RemoteManifest::decode(bytes, INCARNATION).ok();
         let stored = self.read_object(&manifest_key(INCARNATION)).and_then(|bytes| decode(&bytes));

@@ -18,8 +18,8 @@ pub(super) struct NodeLedger {
     pub(super) writer_start_offsets: Vec<u64>,
     /// Every message below this offset was acknowledged as durable.
     pub(super) durable_end: Cell<u64>,
-    /// The highest start that a trim has reported. The next field is the highest start that a trim
-    /// has requested.
+    /// The highest start offset that a completed trim has reported. The log must start between this
+    /// and `highest_allowed_start`, the highest offset that a trim has requested.
     pub(super) start_min: Cell<u64>,
     pub(super) start_max: Cell<u64>,
     /// Timestamps of acknowledged batches, by base offset.
@@ -29,9 +29,9 @@ pub(super) struct NodeLedger {
     /// An earlier version of the bucket's manifest, which injected damage may put back.
     pub(super) older_manifest: RefCell<Option<Vec<u8>>>,
     /// Whether the local manifest was lost and rebuilt. A rebuilt manifest does not record whether
-    /// the log's start came from a trim or was inferred from the files. If the local copy of the
-    /// bucket's manifest is lost too, the start counts as inferred, which undoes an unpublished
-    /// trim.
+    /// its start offset was set by a trim or estimated from the remaining files. If the local copy
+    /// of the bucket's manifest is then lost too, the engine treats the start as an estimate and
+    /// adopts the bucket's. That undoes a trim that was not yet published to the bucket.
     pub(super) has_rebuilt_manifest: Cell<bool>,
 }
 
@@ -51,7 +51,8 @@ impl NodeLedger {
         }
     }
 
-    /// The ledger of a node that was restored with the offsets from `start` to `end`.
+    /// Returns the state of a new node that was restored from the bucket with the offsets from
+    /// `start` to `end`.
     pub(super) fn restored(&self, owner: Owner, start: u64, end: u64) -> NodeLedger {
         let mut timestamps = self.timestamps.borrow().clone();
         timestamps.split_off(&end);

@@ -1,11 +1,12 @@
-//! The tier scenario: one partition and a faulty object store, with crashes at any step, and
-//! restores while the former owner keeps running. Each seed ends with a process that must delete
-//! nothing.
+//! The tier scenario: one partition and a faulty object store. Processes crash at any step, and a
+//! new node may be restored from the bucket while the former owner keeps running. Each seed ends by
+//! starting a node that is not entitled to delete data, such as a fenced one, and checks that it
+//! deletes nothing.
 //!
 //! | file | job |
 //! | --- | --- |
-//! | `world` | the state that survives a crash (disk, bucket, ledgers), and the bucket's invariants |
-//! | `ledger` | the expected content of one node's log |
+//! | `world` | the state that survives a crash (disk, bucket, expected state), and the bucket's invariants |
+//! | `expected_state` | the expected content of one node's log |
 //! | `journal` | the journal, which half of the seeds use |
 //! | `damage` | damage to one copy, and the check that it was repaired |
 //! | `node` | a running node: appends, trims and checked polls |
@@ -85,7 +86,8 @@ fn run_processes(world: &World, rng: &mut Rng) -> CheckResult {
             return Err(format!("restored up to {} of {end}", restored.ledger.durable_end.get()));
         }
         restored.read_all(rng).await?;
-        // This leaves uploads, evictions and garbage for the next process.
+        // Leave unfinished uploads, evictions and object deletions, so that the next process has
+        // something that it could wrongly delete.
         restored.run_workload(rng, 12, false).await
     };
     world.sim.run_until_halt(STEPS_MAX, last).unwrap_or(Err("the last process is stuck".into()))?;
@@ -101,7 +103,8 @@ async fn run_node_that_must_not_delete(world: &World, rng: &mut Rng) -> CheckRes
         rng,
         &[StartMode::OneOff, StartMode::Backup, StartMode::Fenced, StartMode::StaleCopy],
     );
-    // A stale copy needs a working store, because only the bucket shows that it is not the owner.
+    // A node that runs on an outdated copy of its directory learns only from the bucket that it is
+    // not the owner, so the object store must work in that mode.
     if mode != StartMode::StaleCopy {
         world.set_store_faults(one_of(rng, &[0, 10, 100]), rng.fork());
     }
@@ -146,7 +149,8 @@ async fn run_faulty_process(world: &World, mut rng: Rng) -> CheckResult {
         disk.inject(Fault::flip_read().of(IoOp::Read).on(".log").from_nth(rng.between(1, 6)));
     }
     if world.is_journaled && rng.chance(1, 2) {
-        // Uploads and evictions overtake a slow drain.
+        // Slow down the journal's drain, so that uploads and evictions happen while it is in
+        // progress.
         let slow = Fault::delay(Duration::from_millis(rng.below(1_000)));
         disk.inject(slow.of(IoOp::Write).on(".log").times(rng.between(1, 20)));
     }

@@ -47,7 +47,8 @@ pub(super) struct Node<'a> {
     /// A read of a local file may return wrong bytes once.
     pub(super) may_misread: Cell<bool>,
     pub(super) has_disk_faults: Cell<bool>,
-    /// Both local records of the log's start offset were lost when the node started.
+    /// When the node started, both local records of the log's start offset had been lost: the local
+    /// manifest, and the local copy of the bucket's manifest.
     has_lost_start: bool,
 }
 
@@ -148,11 +149,12 @@ impl<'a> Node<'a> {
         self.has_lost_start && (is_replaced || self.world.damage.borrow().in_manifest_copy)
     }
 
-    /// Returns the log's start and end, after checking them against the ledger.
+    /// Returns the log's start and end, after checking them against `expected`.
     async fn checked_bounds(&self) -> CheckResult<(u64, u64)> {
         let marks = self.client.watermarks(ID).await.map_err(|error| error.to_string())?;
         let (start, end, ledger) = (marks.start(), marks.appended(), &self.ledger);
-        // Without its manifest, the log learns its start from the bucket.
+        // After the loss of its manifests, the node only estimates its start offset until it has
+        // read the bucket, so a start that is too low is tolerated.
         let is_unknown = self.is_start_guessed();
         let start = if is_unknown { start.max(ledger.start_min.get()) } else { start };
         if !(ledger.start_min.get()..=ledger.start_max.get()).contains(&start)
@@ -211,7 +213,8 @@ impl<'a> Node<'a> {
     /// Whether a poll from `from` may report corruption: after an injected bad read, or while
     /// faults prevent a repair from the bucket.
     fn may_be_corrupt(&self, from: From) -> bool {
-        // A poll by timestamp needs the repaired file, so disk faults can block it too.
+        // A poll by timestamp can succeed only after the damaged local segment is repaired, which
+        // disk faults can prevent too.
         let is_blocked = self.world.has_store_faults.get()
             || (self.has_disk_faults.get() && matches!(from, From::Timestamp(_)));
         self.may_misread.get()
@@ -345,8 +348,9 @@ impl<'a> Node<'a> {
         {
             return Err(format!("not settled, with {unlisted} unlisted objects: {stats:?}"));
         }
-        // The engine replaces the copy of the bucket's manifest without syncing the directory, so
-        // sync it here.
+        // The engine replaces its local copy of the bucket's manifest without syncing the
+        // directory. Sync it here, so that a power cut cannot bring back a damaged copy after it
+        // was checked as repaired.
         world
             .sim
             .disk()

@@ -173,7 +173,7 @@ impl World {
         self.violation.borrow().clone().map_or(Ok(()), Err)
     }
 
-    /// The ledger of the newest node.
+    /// Returns the expected state of the newest node, which owns the bucket.
     pub(super) fn owner_ledger(&self) -> Rc<NodeLedger> {
         Rc::clone(&self.owner_ledger.borrow())
     }
@@ -187,8 +187,8 @@ impl World {
             let delay = Duration::from_millis(one_of(&mut rng, &[1, 300, 3_000, 20_000]));
             let special = match op {
                 StoreOp::PutIf => StoreFault::Conflict,
-                // Flip a bit in only one read per object, because two bad reads would count as
-                // damage.
+                // Flip a bit in only one read per object. After a second bad read the engine would
+                // conclude that the object itself is damaged.
                 StoreOp::GetRange if !flipped.contains(key) => StoreFault::Flip,
                 _ => StoreFault::Fail(Duration::ZERO),
             };

@@ -57,7 +57,8 @@ fn a_skipped_sync_is_caught() {
 #[test]
 fn trusting_an_index_entry_above_the_durable_mark_is_caught() {
     let failure = first_failure(Canary::TrustedIndex);
-    // Either recovery or a poll finds the hole, whichever reaches it first.
+    // The canary leaves a gap in the log. Either recovery or a poll may report it, so several
+    // messages are accepted.
     let violation = &failure.violation;
     assert!(
         ["missing", "Corrupt", "open"].iter().any(|what| violation.contains(what)),
@@ -74,8 +75,8 @@ fn retention_that_deletes_unread_messages_is_caught() {
 #[test]
 fn deleting_a_segment_before_the_new_start_is_durable_is_caught() {
     let failure = first_failure(Canary::EarlyUnlink);
-    // The hole is found by recovery after a crash, or by a poll if the new start could not be
-    // stored.
+    // The missing segment is noticed by recovery after a crash, or by a poll if the new start
+    // offset could not be stored.
     let violation = &failure.violation;
     assert!(
         ["missing", "Missing", "Corrupt", "open", "NotFound"].iter().any(|w| violation.contains(w)),

@@ -3,8 +3,8 @@
 
 use corelog_sim::{Campaign, CampaignResult, Probes, Scenario};
 
-/// The first seed, chosen so that few seeds are needed to reach every probe. Changes to the engine
-/// alter what each seed does.
+/// The first seed, chosen so that few seeds are needed to reach every coverage probe. A change to
+/// the engine alters what each seed does, so the test continues for up to `SEEDS_MAX` seeds.
 const FIRST_SEED: u64 = 160;
 const SEEDS_MAX: u64 = 600;
 const SEEDS_PER_STEP: u64 = 20;

@@ -258,7 +258,8 @@ impl ResourceBaseline {
         }
         assert!(stats.tasks <= self.tasks, "{} tasks after {hour} hours", stats.tasks);
         assert!(files <= self.files, "{files} open files after {hour} hours");
-        // Setting the clock back extends retention by the size of the step.
+        // Allow twice the baseline: setting the clock back delays expiry by up to `MESSAGE_EXPIRY`,
+        // so up to twice as many messages are retained.
         let most = 2 * self.disk_bytes + (2 << 20);
         assert!(disk.used() <= most, "{} bytes after {hour} hours, {most} at most", disk.used());
     }

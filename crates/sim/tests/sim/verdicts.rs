@@ -21,8 +21,8 @@ use crate::common::{
 /// The number of seeds of each test in the full campaign.
 const VERIFY_SEEDS: u64 = 6_000;
 const REPAIR_SEEDS: u64 = 1_500;
-/// The base of all batch and mark timestamps. It is below the simulated clock's timestamp upper
-/// bound.
+/// The lowest timestamp of the generated batches and durable marks. It is earlier than the
+/// simulated clock, so the engine does not see timestamps from the future.
 const BASE_TIMESTAMP: u64 = 1_000;
 
 /// Returns the seeds to run. `CORELOG_SEEDS=N` selects the first N, and `CORELOG_SEEDS=A..B`
@@ -308,10 +308,13 @@ enum SkipReason {
     /// The batch followed a torn write above the durable mark, so recovery truncated it and kept a
     /// copy in quarantine.
     Quarantined,
-    /// The batch is at the wrong position, which no real device causes. Until a repair relocates
-    /// it, readers do not serve it, because they check both offset and position. If its offset
-    /// contradicts the durable mark or the number of lost bytes before it, the log ends before the
-    /// batch, and only recovery reports the damage.
+    /// The batch is intact but at the wrong position in the file, which no real device causes.
+    /// Polls check both the offset and the position of a batch, so they report it as corrupt until
+    /// it is repaired.
+    ///
+    /// Recovery may instead end the log before the batch, if the batch's offset is inconsistent
+    /// with the durable mark or with the size of the damage before it. Then recovery reports the
+    /// damage, and polls do not.
     Moved,
     /// The batch has moved, and `verify` does not count it. `verify` either mistakes the batch for
     /// part of a message's payload and reports it as lost, or classifies the damage before it as a
@@ -508,8 +511,7 @@ async fn run_workload(sim: &Sim, rng: &mut Rng, rolls: bool) {
     }
 }
 
-/// `verify` reports no findings for logs that the engine has written (TOOL-1 in
-/// `known-failures.md`).
+/// `verify` reports no findings for logs that the engine has written, even if it was killed.
 #[test]
 fn verify_reports_undamaged_logs_as_clean() {
     let mut rolled = 0;
