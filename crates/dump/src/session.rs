@@ -20,10 +20,10 @@ const EXIT_DAMAGE: u8 = 1;
 const EXIT_FAILED: u8 = 2;
 const EXIT_REFUSED: u8 = 3;
 
-/// The maximum number of messages that are remembered in order to suppress duplicates.
+/// The maximum number of printed diagnostics that are remembered in order to suppress duplicates.
 const REMEMBERED_MESSAGES_MAX: usize = 100_000;
 
-/// The state of a run.
+/// The output streams, options and results of one run of `corelog-dump`.
 pub(crate) struct Session {
     /// Standard output, or a sink if the session is silent.
     pub(crate) out: BufWriter<Box<dyn Write>>,

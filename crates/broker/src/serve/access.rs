@@ -1,4 +1,5 @@
-//! Applies the [`rules`] to a request, from the connection's own copy of its user and the shard's router.
+//! Authorises a request against the [`permission_rules`]. It reads only the connection's own copy
+//! of its user and the shard's router.
 
 use std::borrow::Cow;
 
@@ -18,8 +19,9 @@ use crate::wire::status::{Failure, Status};
 /// A stream, and possibly a topic in it.
 type ResourcePath<'a> = (Identifier<'a>, Option<Identifier<'a>>);
 
-/// Proof that a request is authorised. If a grant on one stream or topic authorised it, the request
-/// must not reach another one that takes over that id or name before it is executed.
+/// Proof that a request is authorised. If a grant on a single stream or topic authorised it, the
+/// permit records which one. That stream or topic may be deleted or renamed before the request is
+/// executed, and the request must not reach another one that reuses the id or name.
 #[derive(Clone, Copy)]
 pub(super) struct AccessPermit<'a>(Option<(ResourcePath<'a>, Resolved)>);
 
@@ -109,8 +111,9 @@ fn refusal(command: Command, status: Status) -> Response {
     }
 }
 
-/// The response that any user gets for a stream or topic that does not exist. The handler is not
-/// called, because the stream or topic might be created meanwhile.
+/// The response that any user gets for a stream or topic that does not exist. It is built here and
+/// not by the command's handler, because the stream or topic might be created before the handler
+/// runs, which would then serve an unauthorised request.
 fn not_found_response(command: Command, status: Status) -> Response {
     use Query::{GetConsumerOffset, GetStream, GetTopic, GetTopics, SyncConsumerGroup};
     match command {

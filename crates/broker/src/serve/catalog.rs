@@ -1,4 +1,4 @@
-//! Streams and topics.
+//! Handles the requests that create, change, delete and list streams and topics.
 
 use std::collections::HashMap;
 
@@ -17,7 +17,6 @@ use corelog::{PartitionId, TopicConfig};
 #[derive(Default)]
 struct UsageStats {
     partitions: HashMap<PartitionId, Figures>,
-    /// The totals by stream id and topic id.
     topics: HashMap<(u32, u32), UsageTotals>,
     streams: HashMap<u32, UsageTotals>,
 }
@@ -107,7 +106,7 @@ pub(super) async fn update_topic(
 ) -> HandlerResult {
     let UpdateTopic { topic: TopicPath { stream, topic }, name, options } =
         UpdateTopic::decode(body)?;
-    // Report options that are invalid for any topic before looking up the topic, as the reference
+    // Report options that are invalid for any topic before looking up the topic, as Apache Iggy's
     // server does.
     if let Err(error) = TopicOptions::from(TopicConfig::default()).patched(&options)
         && matches!(

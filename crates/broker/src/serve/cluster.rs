@@ -44,8 +44,9 @@ pub(super) async fn non_leader_refusal(
 }
 
 /// Whether to refuse a login. A node that has not joined a cluster refuses, because it knows
-/// neither the users nor another node. A node without a leader refuses shortly after a dismissal,
-/// because the dismissed clients would otherwise reconnect to it and stay.
+/// neither the users nor another node. A node without a leader refuses if it has recently
+/// disconnected clients to move them to another node, because they would otherwise reconnect to it
+/// and stay.
 async fn refuses_login(server: &ShardServer, cluster: &Cluster) -> bool {
     cluster.status().members.is_empty()
         || (dismissal::was_recently_dismissed(&server.shared)
@@ -67,7 +68,8 @@ async fn wait_for_leader_message(
         && !server.shared.is_stopping()
     {
         has_heard = cluster.has_heard_leader_since(began);
-        // Sleep even after a message, because the status takes a moment to name the leader.
+        // Sleep even after a message has arrived, because `cluster.status()` reports the leader
+        // only after a short delay.
         server.shard.sleep(LEADER_CHECK_INTERVAL).await;
     }
     has_heard
@@ -116,19 +118,21 @@ pub(super) fn route(server: &ShardServer, session: &Session, request: &Request) 
     let own = status.members.iter().find(|member| member.id == status.id).ok_or(NOT_ACCEPTED)?;
     let number = session.login.as_ref().ok_or(NOT_ACCEPTED)?.session;
     let mut out = request.client.to_le_bytes().to_vec();
-    // Write the session number twice: as the session, and as the watermark. Replies carry the
-    // session number as their commit number, so the two are equal.
+    // The response has a session field and a commit watermark field. Both get the session number,
+    // because this broker's replies carry the session number as their commit number.
     [number, number].into_iter().for_each(|number| put_u64(&mut out, number));
     response::encode_node(&mut out, &node_info(own, true));
     Ok(Response::success(out))
 }
 
-/// ATTACH_CONSUMER_SESSION: this connection acts with the group memberships of another login of its user.
+/// ATTACH_CONSUMER_SESSION. Lets this connection use the consumer group memberships of another
+/// connection on which the same user is logged in.
 pub(super) fn attach(server: &ShardServer, session: &mut Session, body: &[u8]) -> HandlerResult {
     let (chosen, rest) = body.split_first_chunk().ok_or(MalformedBody)?;
     let (number, user) = (Reader::new(rest).u64()?, session.user().ok_or(NOT_ACCEPTED)?.id);
     let client = login::client_id(user, u128::from_le_bytes(*chosen));
-    // After a refusal, the client requests the route again on its main connection.
+    // Refuse if the other session is not logged in on this node. The client then repeats its
+    // routing query on its main connection.
     let login =
         session.login.as_mut().filter(|_| server.shared.clients.is_logged_in(client, user, number));
     login.ok_or(NOT_ACCEPTED)?.member_client = client;

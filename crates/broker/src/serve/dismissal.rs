@@ -1,8 +1,9 @@
-//! Makes clients of the released SDKs leave a node that cannot serve them.
+//! Closes connections to make clients of the released Iggy SDKs leave a node that cannot serve
+//! them.
 //!
-//! Status 58 (`NOT_ACCEPTED`) redirects them only if this node can name the leader, and never after
-//! a routing request. A closed connection makes them reconnect: first to this node, and to another
-//! if that login fails.
+//! Status 58 (`NOT_ACCEPTED`) is not enough: it redirects a client only if this node knows the
+//! leader, and never in response to a routing query. A closed connection makes the client
+//! reconnect: first to this node, and to another node if that login fails.
 
 use std::time::{Duration, Instant};
 
@@ -18,9 +19,11 @@ use crate::wire::status::Status;
 /// How long a node without contact to a leader responds with `NOT_ACCEPTED` before it closes the
 /// connection. A leader handover takes less time.
 const LEADERLESS_GRACE: Duration = Duration::from_secs(1);
-/// How long a node without a leader refuses logins after a dismissal, because dismissed clients may
-/// reconnect during the election. It is below the 5 s after which a new client retries its login,
-/// without which that client cannot learn the other nodes' addresses.
+/// How long a node without a leader refuses logins after it has disconnected a client, which may
+/// reconnect during the election.
+///
+/// A new client retries its login after 5 s, and learns the other nodes' addresses only once it is
+/// logged in. This period is shorter, so that the retry can succeed.
 const LOGIN_PAUSE: Duration = Duration::from_secs(4);
 
 /// Why a connection is closed instead of getting a response.
@@ -74,7 +77,8 @@ fn is_routing(request: &Request) -> bool {
     request.operation == Operation::NonReplicated && codes.contains(&request.code)
 }
 
-/// Whether a client was dismissed so recently that a login may be its reconnect.
+/// Whether this node disconnected a client so recently that a login may come from that client
+/// reconnecting.
 pub(super) fn was_recently_dismissed(shared: &SharedState) -> bool {
     lock(&shared.last_dismissal).is_some_and(|at| at.elapsed() < LOGIN_PAUSE)
 }

@@ -123,8 +123,9 @@ async fn authenticate_password(
     }
 }
 
-/// Maps the id that a client chose into a separate namespace per user, so that a client cannot
-/// fence another user's connection or take over its group memberships.
+/// Maps the id that a client chose into a separate namespace per user. A login replaces any older
+/// connection with the same id, so a client could otherwise evict another user's connection or take
+/// over its group memberships.
 pub(super) fn client_id(user: u32, chosen: u128) -> ClientId {
     if user == ROOT_ID {
         return ClientId(chosen);

@@ -26,8 +26,8 @@ const UNASSIGNED_PARTITION: u32 = u32::MAX;
 /// The limit on partitions that one round-robin poll tries. The next poll continues after them.
 const ROUND_ROBIN_PARTITIONS_MAX: usize = 64;
 
-/// The maximum number of checks while a send to a new data directory waits for the first read of
-/// the bucket.
+/// With tiering, a broker with a new data directory accepts sends only after it has read the
+/// bucket. A send that waits for this checks the tiering status at most this many times.
 const BUCKET_CHECKS_MAX: usize = 1000;
 const BUCKET_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -99,8 +99,9 @@ fn record_traffic(
     }
 }
 
-/// Waits for a new data directory's first attempt to read the bucket. Returns the reason if sends
-/// must still be refused.
+/// Waits until tiering has made its first attempt to read the bucket, which a broker with a new
+/// data directory must do before it accepts sends. Returns the reason if sends must still be
+/// refused.
 async fn await_bucket(server: &ShardServer) -> Option<String> {
     for _ in 0..BUCKET_CHECKS_MAX {
         let status = server.client.tier_status_if_new()?;
@@ -119,7 +120,8 @@ fn batch_message_count(batch: &[u8]) -> Option<u32> {
     Some(u32::from_le_bytes(field.try_into().expect("four bytes were taken")))
 }
 
-/// POLL_MESSAGES. A request that cannot be decoded gets an empty poll, as from the reference server.
+/// POLL_MESSAGES. A request that cannot be decoded gets a response without messages, as it does
+/// from Apache Iggy's server.
 pub(super) async fn poll(
     server: &ShardServer,
     session: &mut Session,
@@ -191,7 +193,8 @@ async fn poll_round_robin(
         session.poll_cursor = session.poll_cursor.wrapping_add(1);
         let response = poll_partition(server, session, command, member, partition).await?;
         if session.poll_claim.is_deferred() {
-            // The repeated request starts with this partition.
+            // The request is handled again once its reply memory is reserved. Step the cursor back,
+            // so that it then starts with this partition.
             session.poll_cursor = session.poll_cursor.wrapping_sub(1);
             return Ok(response);
         }
@@ -243,8 +246,11 @@ impl BatchLimitError for GroupPollError {
     }
 }
 
-/// Runs `poll` with the batch limit that the session's claim covers, and enlarges the claim if the
-/// engine needs more. If that has to wait, the claim is deferred and the response is a placeholder.
+/// Runs `poll`, limited to the batch size that the session's memory reservation covers. If the
+/// engine reports a longer batch, enlarges the reservation and polls again.
+///
+/// If that memory is not available yet, the reservation is marked as deferred and the returned
+/// response is a placeholder: the request is handled again later.
 async fn poll_within_budget<E: BatchLimitError, F: Future<Output = Result<Records, E>>>(
     server: &ShardServer,
     session: &mut Session,
@@ -255,8 +261,8 @@ async fn poll_within_budget<E: BatchLimitError, F: Future<Output = Result<Record
 ) -> Result<Response, E> {
     let SharedState { oversized, client_limits, .. } = &*server.shared;
     let (claim, key) = (&mut session.poll_claim, topic_key(server, partition));
-    // The engine's batch limit does not apply to a search by timestamp, so reserve for the largest
-    // frame.
+    // The engine's limit on the batch size does not apply to a search by timestamp, so reserve
+    // memory for a batch as large as the largest request frame.
     if command.strategy.kind == PollingKind::Timestamp
         && oversized.batch_max(claim) < client_limits.frame_bytes
     {
@@ -357,8 +363,8 @@ pub(super) async fn flush(server: &ShardServer, body: &[u8]) -> HandlerResult {
     let ack = if is_durable { Ack::Durable } else { Ack::Written };
     let mut flushed = shard.flush(id, ack).await;
     if flushed.is_ok() && is_durable && server.shared.cluster.is_some() {
-        // Flush again, because only a flush with `Ack::Written` drains a replica's on-demand
-        // journal.
+        // On a replica, a durable flush may leave the batches in the journal. Only a flush with
+        // `Ack::Written` drains them to the segments, so flush again.
         flushed = shard.flush(id, Ack::Written).await;
     }
     match flushed {

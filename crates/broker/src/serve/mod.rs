@@ -3,10 +3,10 @@
 //! | module | handles |
 //! | --- | --- |
 //! | `login` | logins and logouts |
-//! | `rules`, `access` | authorisation |
+//! | `permission_rules`, `access` | authorisation |
 //! | `queries` | queries about the broker and its clients |
 //! | `cluster` | leader discovery, and replicated writes |
-//! | `dismissal` | whether the client must reconnect to another node |
+//! | `forced_reconnect` | whether the client must reconnect to another node |
 //! | `users` | users, permissions and tokens |
 //! | `catalog` | streams and topics |
 //! | `partitions` | partitions and segments |
@@ -178,7 +178,8 @@ fn evict_fenced(session: &mut Session) -> Response {
     Response::Evict(Eviction::Fenced)
 }
 
-/// Whether the request is served even on a fenced connection.
+/// Whether the request is served even on a fenced connection, that is, one whose client has since
+/// logged in on another connection.
 fn is_allowed_when_fenced(request: &Request) -> bool {
     match request.operation {
         Operation::NonReplicated => request.code == Query::Ping as u32,
@@ -247,7 +248,8 @@ async fn handle_query(
     }
 }
 
-/// Handles a send or an offset write. A retry by a released SDK is not applied again.
+/// Handles a send or an offset write. If the client's SDK gives each request a unique number, a
+/// retry of a recent write is recognised and not applied again.
 async fn handle_write(
     server: &ShardServer,
     session: &mut Session,
@@ -317,8 +319,8 @@ async fn handle_change(
         operation if operation.is_user_change() => {
             users::change(server, session, operation, body).await
         }
-        // These run under the registry's lock, so a login of the same client elsewhere is ordered
-        // before or after them.
+        // Joining and leaving run under the client registry's lock, so that they cannot overlap
+        // with a login of the same client on another connection.
         Operation::JoinConsumerGroup | Operation::LeaveConsumerGroup => {
             let is_join = change.operation == Operation::JoinConsumerGroup;
             let act = || match is_join {
@@ -335,8 +337,8 @@ async fn handle_change(
         }
         _ => Err(Failure::Refused(Status::FEATURE_UNAVAILABLE)),
     };
-    // Cache only final outcomes. A change that was not applied is retried under the same number,
-    // and must not get its old refusal.
+    // Cache only final outcomes. After a temporary refusal, the client retries the change with the
+    // same request number, and must not get that refusal from the cache.
     let is_final = result.as_ref().err().is_none_or(Failure::is_final);
     let response = result.unwrap_or_else(Response::from);
     if let (Some(login), Response::Reply { body, .. }, true) =
@@ -348,7 +350,8 @@ async fn handle_change(
 }
 
 impl ShardServer {
-    /// The key of a consumer. Only the hash of a name is stored, so the name is kept for warnings.
+    /// Returns the key of a consumer. The key holds only a hash of the consumer's name, so this
+    /// also remembers the name for use in logged warnings.
     fn consumer_key(&self, session: &mut Session, id: Identifier<'_>) -> ConsumerKey {
         let key = ConsumerKey::consumer(id);
         if let Identifier::String(name) = id

@@ -12,8 +12,8 @@ use crate::wire::status::{self, Failure, Status};
 use corelog::consumers::{ConsumerKey, ConsumerKind, GroupId, Member};
 use corelog::{Ack, PartitionId};
 
-/// The failure for any invalid or missing target, because the reference server does not distinguish
-/// them.
+/// The failure for a malformed request and for a missing stream, topic, partition or group. Apache
+/// Iggy's server does not distinguish these cases.
 const NO_TARGET: Failure = Failure::Refused(Status::RESOURCE_NOT_FOUND);
 
 /// The partition and the consumer that an offset belongs to.
@@ -44,9 +44,9 @@ pub(super) async fn delete(
     write_offset(server, session, permit, &path, None).await
 }
 
-/// Stores `offset`, or deletes the stored offset if it is `None`. With either
-/// `consumer_offset_durability`, the change is durable before it is acknowledged: on this disk, or
-/// in the logs of a majority.
+/// Stores `offset`, or deletes the stored offset if it is `None`. Regardless of the
+/// `consumer_offset_durability` option, the change is durable before it is acknowledged: on the
+/// local disk or, in a cluster, in the logs of a majority of the nodes.
 async fn write_offset(
     server: &ShardServer,
     session: &mut Session,

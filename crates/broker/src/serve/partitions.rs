@@ -1,4 +1,4 @@
-//! Partitions and segments.
+//! Handles the requests that create or delete partitions, or delete segments.
 
 use corelog::streams::Catalog;
 
@@ -21,8 +21,8 @@ pub(super) async fn delete(server: &ShardServer, catalog: &Catalog, body: &[u8])
     change_response(server, catalog.remove_partitions(topic.stream, topic.topic, count).await)
 }
 
-/// Refuses a partition count below `min` or above the limit. As in the reference server, this is
-/// checked before the topic is looked up.
+/// Refuses a partition count below `min` or above the limit per request. As in Apache Iggy's
+/// server, this is checked before the topic is looked up.
 pub(super) fn check_count(count: u32, min: u32) -> Result<(), Failure> {
     const MAX: u32 = 1000;
     match (min..=MAX).contains(&count) {
@@ -31,8 +31,8 @@ pub(super) fn check_count(count: u32, min: u32) -> Result<(), Failure> {
     }
 }
 
-/// DELETE_SEGMENTS. As in the reference server, it reports success even if lagging consumers
-/// prevent the deletion, so those consumers are logged.
+/// DELETE_SEGMENTS. Like Apache Iggy's server, it reports success even if lagging consumers prevent
+/// the deletion. Those consumers are logged, so that the operator can see why segments remain.
 pub(super) async fn delete_segments(
     server: &ShardServer,
     permit: AccessPermit<'_>,

@@ -8,7 +8,7 @@ use crate::wire::operation::{Command, Operation as O, Query as Q};
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Rule {
     Login,
-    /// One of these flags, granted globally or on the command's subject.
+    /// One of these flags, granted globally or on the resource that the command acts on.
     AnyOf(PermissionFlags, Subject),
 }
 
@@ -20,7 +20,8 @@ pub(super) enum Subject {
     User,
     Stream,
     Topic,
-    /// A topic that the body names after a consumer.
+    /// A topic whose id follows the consumer's id in the request body, as in polls and offset
+    /// requests.
     ConsumedTopic,
     /// A topic that is named in the metadata of a send.
     ProducedTopic,

@@ -55,7 +55,8 @@ pub(super) fn encode(table: &UserTable) -> Vec<u8> {
     encode_users(&json)
 }
 
-/// The stored users, or only the root user if there is no file. The root user has no password yet.
+/// Loads the stored users, or only the root user if there is no file. The root user's password hash
+/// is left empty, because it is stored in a separate file.
 pub(crate) fn load(data: &Path) -> Result<UserTable, UsersFileError> {
     let (path, mut bytes) = (data.join(NAME), Vec::new());
     let limit = 2 * BYTES_MAX as u64;

@@ -1,6 +1,7 @@
 //! What a user is granted: globally, on streams and on topics. No I/O.
 //!
-//! Ids are reused, so a grant records when its stream or topic was created and applies to no other.
+//! The ids of deleted streams and topics are reused. A grant therefore records the creation time of
+//! its stream or topic, and does not apply to a later one with the same id.
 
 use std::collections::BTreeMap;
 

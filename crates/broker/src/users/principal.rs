@@ -11,7 +11,7 @@ pub(crate) struct Principal {
     user: Arc<User>,
     /// The token that the connection logged in with, if any.
     token: Option<Token>,
-    /// The generation of the table that `user` is from.
+    /// The version of the user table that `user` was read from, or `None` before the first refresh.
     seen_generation: Option<u64>,
     is_revoked: bool,
 }

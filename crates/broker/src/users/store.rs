@@ -33,7 +33,6 @@ type ChangeResult = Result<Arc<User>, UserChangeError>;
 pub(crate) struct UserStore {
     published: Arc<PublishedUsers>,
     changes: SyncSender<(Principal, UserChange, oneshot::Sender<ChangeResult>)>,
-    /// The number of changes that each user has in flight.
     in_flight: Mutex<HashMap<u32, usize>>,
 }
 
@@ -54,7 +53,7 @@ impl Drop for ChangeGuard<'_> {
 #[repr(align(128))]
 struct PublishedUsers {
     table: ArcSwap<UserTable>,
-    /// Incremented after each new table.
+    /// Incremented after each replacement of `table`.
     generation: AtomicU64,
     /// The data directory. `None` once the [`WriteGuard`] is dropped.
     data: Mutex<Option<PathBuf>>,
@@ -137,8 +136,9 @@ impl PublishedUsers {
         let is_root_password =
             matches!(change, UserChange::Edit(ROOT_ID, UserEdit::Password { .. }));
         let before = self.table.load_full();
-        // Refuse the change if its author's rights changed while it was queued, or it could undo
-        // the author's revocation. The client retries it, and it is checked against the new rights.
+        // Refuse the change if the permissions of the requesting user changed while it was queued.
+        // Otherwise a queued change could restore permissions that were just revoked. The client
+        // retries the change, which is then checked against the new permissions.
         if !author.is_unchanged_in(&before) {
             return Err(UserChangeError::Busy);
         }

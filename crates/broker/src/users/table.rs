@@ -1,4 +1,4 @@
-//! All users at one moment, and the changes that lead to the next table. No I/O.
+//! An immutable snapshot of all users, and the changes that produce a new snapshot from it. No I/O.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -33,8 +33,8 @@ pub(crate) enum UserEdit {
         name: Option<String>,
         is_active: Option<bool>,
     },
-    /// Changes the password, but only if the stored hash still equals `checked`, against which the
-    /// old password was verified.
+    /// Changes the password, but only if the stored hash still equals `expected_old_hash`, against
+    /// which the old password was verified.
     Password {
         checked: String,
         new: String,

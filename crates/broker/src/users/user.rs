@@ -41,7 +41,7 @@ impl User {
         User {
             id: ROOT_ID,
             name: ROOT_NAME.to_owned(),
-            // The reference server reports this creation time for the root user.
+            // Apache Iggy's server reports this creation time for the root user.
             created_us: 1,
             is_active: true,
             password: String::new(),

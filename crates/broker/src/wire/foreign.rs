@@ -1,6 +1,8 @@
-//! Recognises other protocols by their first bytes. Their clients send less than a header, then wait.
+//! Recognises other protocols by the first bytes of a connection. Their clients send fewer bytes
+//! than an Iggy header and then wait for a response, so the broker cannot wait for a whole header.
 //!
-//! A header begins with a checksum field, which released clients leave zero.
+//! An Iggy request is not mistaken for one of them, because its header begins with a checksum field
+//! that released clients leave zero.
 
 /// A protocol that the client port does not serve.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]

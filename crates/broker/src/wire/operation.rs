@@ -104,8 +104,8 @@ numbers! {
 }
 
 impl Operation {
-    /// The operation code in the reply. For three operations the reference server reports an
-    /// internal code instead of the request's.
+    /// The operation code in the reply. For three operations Apache Iggy's server reports an
+    /// internal code instead of the request's, and this broker does the same.
     pub(crate) const fn reply_code(self) -> u8 {
         match self {
             Operation::CreateTopic => 64,
@@ -149,8 +149,8 @@ impl Command {
     }
 }
 
-/// Whether `code` is the command code of a replicated operation. Sent as a query, such a code is
-/// refused as unavailable rather than as invalid.
+/// Whether `code` belongs to a command that changes state, which must be sent as an [`Operation`].
+/// A query with such a code is refused with `FEATURE_UNAVAILABLE` rather than `INVALID_COMMAND`.
 pub(crate) const fn is_replicated_code(code: u32) -> bool {
     matches!(
         code,

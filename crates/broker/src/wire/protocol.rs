@@ -8,7 +8,8 @@ pub(crate) const VERSION: u32 = 11 << 10;
 /// The oldest supported version: the same minor version with patch 0.
 pub(crate) const VERSION_MIN: u32 = 11 << 10;
 
-/// The reference server's version, which the broker reports because clients infer features from it.
+/// The version of Apache Iggy's server that the broker reports as its own, because clients infer
+/// features from it.
 pub(crate) const SERVER_VERSION: &str = "0.9.0-edge.5";
 
 /// The same server version as a number, with three digits each for minor and patch.
@@ -19,8 +20,9 @@ pub(crate) const fn is_supported(version: u32) -> bool {
     version >= VERSION_MIN && version >> 10 <= VERSION >> 10
 }
 
-/// The option keys that a client expects in replies. Iggy's SDKs have names such as `rust-sdk`, and only
-/// their version distinguishes a pre-release from the release. Any other client may expect either set.
+/// The topic option keys that a client expects in replies, which differ between the pre-releases
+/// and the releases of Iggy's SDKs. Those SDKs are recognised by names such as `rust-sdk`, and
+/// pre-releases by their version. Any other client gets both sets of keys.
 pub(crate) fn option_keys(sdk: &str, sdk_version: &str) -> OptionKeys {
     let pre_release = sdk_version.split_once("-edge.").or_else(|| sdk_version.split_once(".dev"));
     match pre_release {

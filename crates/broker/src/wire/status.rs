@@ -71,8 +71,9 @@ codes! {
     NOT_A_MEMBER = 5006,
 }
 
-/// An error code, and where the reply carries it. The reference server reports errors that it finds
-/// before applying a change in the header, and later ones in the result section.
+/// An error code, and where the reply carries it. Apache Iggy's server reports errors that it finds
+/// before applying a change in the header, and later ones in the result section, which is a list of
+/// error codes at the start of the body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Failure {
     /// The code is the header's status, and there is no body.
@@ -197,7 +198,8 @@ fn lacks_space(reason: &FailureReason) -> bool {
 /// Maps the error of a poll.
 pub(crate) fn from_poll_error(error: &PollError) -> Status {
     match error {
-        // A partition is closed briefly during each reopening, and such a poll commits nothing.
+        // A partition is closed briefly while it is reopened. A poll that finds it closed has not
+        // auto-committed an offset, so it is safe to retry.
         PollError::Busy | PollError::Storage(storage::PollError::Closed) => Status::NOT_ACCEPTED,
         // The poll's auto-commit may have been stored.
         PollError::Closed => Status::NOT_DONE,
@@ -278,7 +280,8 @@ mod tests {
         );
     }
 
-    /// The client retries the identical request, so a cached refusal would reject it for ever.
+    /// The broker caches a final failure and returns it for every retry of the request, so a
+    /// transient failure that counted as final would never go away.
     #[test]
     fn a_transient_failure_of_a_change_is_not_final() {
         for transient in [ChangeError::Busy, ChangeError::Closed] {

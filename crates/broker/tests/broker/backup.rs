@@ -1,4 +1,4 @@
-//! `--backup` with a running, stopping, killed and stopped broker.
+//! Tests `--backup` with a broker that is running, stopping, killed or stopped.
 
 mod tiered;
 
@@ -79,7 +79,8 @@ fn backup(dir: &TempDir, data: &str, to: &str) -> Launcher {
 #[test]
 fn a_backup_under_load_restores_messages_offsets_and_users() {
     let dir = directory();
-    // The path is too long for a Unix socket address.
+    // Use a path that is too long for a Unix socket address, to check that the control socket in
+    // the data directory still works.
     let data = dir.path().join("d".repeat(120));
     let (program, mut client) = start_source(&data, 0);
     let consumer = join([&CONSUMER, &topic(), &[1, 0, 0, 0, 0]]);
@@ -149,7 +150,8 @@ fn an_interrupted_backup_is_reported_and_refused() {
         let dir = directory();
         let (data, copy) = (dir.path().join("data"), dir.path().join("copy"));
         let (program, mut client) = start_source(&data, 1);
-        // A sparse file that keeps the backup running.
+        // This large sparse file takes long to copy, so the backup is still running during the
+        // steps below.
         File::create(data.join("ballast")).unwrap().set_len(8 << 30).unwrap();
         let running = backup(&dir, "data", "copy").spawn();
         until("copying", || copy.join("ballast").exists(), |exists| *exists);
@@ -170,7 +172,8 @@ fn bad_backup_requests_are_refused_and_a_disconnect_does_not_cancel() {
     let dir = directory();
     let data = dir.path().join("data");
     let (program, _) = start_source(&data, 1);
-    // The build directory's path may be too long for a socket address.
+    // Reach the socket through `/proc/self/fd`, because its real path may be too long for a Unix
+    // socket address.
     let opened = File::open(&data).unwrap();
     let socket = format!("/proc/self/fd/{}/control.sock", std::os::fd::AsRawFd::as_raw_fd(&opened));
     let request = |bytes: &[u8]| {

@@ -16,7 +16,8 @@ enum Response {
 /// Sends `frame` followed by a ping, and classifies the response to `frame`.
 fn response_to(client: &mut Client, frame: &[u8]) -> Response {
     let mut ping = client.frame(2, 1, &[]);
-    // The reply echoes this timestamp, which identifies it.
+    // Give the ping a unique timestamp. Replies echo the timestamp, so it identifies the ping's
+    // reply.
     ping[160..168].copy_from_slice(&77_u64.to_le_bytes());
     client.send_raw(&[frame, &ping].concat());
     let reply = client.receive();

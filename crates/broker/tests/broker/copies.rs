@@ -13,8 +13,9 @@ use crate::client::{Client, join};
 use crate::messages::{self, CONSUMER, PollFrom};
 use crate::running::TestBroker;
 
-/// The tolerance, in copies per byte. Up to 4 KiB of a batch are read together with its header, and
-/// up to 4 KiB are kept for the next write; both are copied again.
+/// The allowed deviation from the expected copies per byte. A few bytes are copied twice: up to 4
+/// KiB of a batch that are read from the socket together with the request header, and up to 4 KiB
+/// at the end of a disk write that are kept for the next write.
 const TOLERANCE: f64 = 0.1;
 
 /// Each workload's messages per batch (of 1,000 bytes each), number of batches, and expected copies
@@ -23,8 +24,9 @@ const TOLERANCE: f64 = 0.1;
 const WORKLOADS: [(u32, usize, Option<f64>); 3] =
     [(1000, 24, Some(1.0)), (100, 100, Some(1.0)), (1, 300, None)];
 
-// Runs in its own process, because copies are counted per process and other tests move
-// uninitialised memory that once held a payload.
+// Runs in its own process, because copies are counted per process and are recognised by their
+// payload bytes. Other tests move uninitialised memory that may still hold such bytes, which would
+// be counted too.
 #[test]
 fn a_message_is_copied_once_from_a_socket_to_the_device_and_never_to_a_socket() {
     let name = "copies::a_message_is_copied_once_from_a_socket_to_the_device_and_never_to_a_socket";
@@ -44,8 +46,9 @@ fn a_message_is_copied_once_from_a_socket_to_the_device_and_never_to_a_socket() 
             messages::create(&mut client, 4, &[]);
             let what = format!("{messages} a batch on {runtime}");
             let (bytes, copied) = send_counting_copies(&mut client, messages, batches);
-            // While the disk is congested, the log moves unwritten bytes into larger buffers. That
-            // depends on the machine, so storage's tests bound it on a simulated disk.
+            // While the disk is congested, the log copies unwritten bytes into larger buffers.
+            // Subtract those bytes, because their number depends on the machine. The storage
+            // crate's tests check an upper bound for them on a simulated disk.
             let carried = broker.http().metric("corelog_log_carried_bytes_total");
             let copies = (copied as f64 - carried) / bytes as f64;
             println!("{what}: {copies:.3} copies in, besides {carried} carried bytes");

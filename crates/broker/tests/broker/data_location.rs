@@ -26,7 +26,9 @@ fn a_parent_or_subdirectory_of_a_data_directory_causes_a_warning() {
             "{line}"
         );
     }
-    // This is the normal layout of a cluster node, whose directory contains a second engine.
+    // `var` is an existing data directory by now, so it may contain another one without a warning.
+    // This is the normal layout of a cluster node, whose directory contains that of a second
+    // engine.
     assert_eq!(warnings(dir.path(), "var"), "", "an established directory may contain others");
 }
 

@@ -16,8 +16,8 @@ use crate::client::{Client, PASSWORD, join};
 use crate::launch::{PASSWORD_VARIABLE, broker, directory, log_in};
 use crate::messages::create;
 
-/// Returns a launcher for a broker in `dir`. Each of the `words` is an argument, or an environment
-/// variable if it contains `=`.
+/// Returns a launcher for a broker in `dir`. Each word of `args_and_env` is an argument, or an
+/// environment variable if it contains `=`.
 fn launcher(dir: &TempDir, words: &str) -> Launcher {
     let launcher = broker("data").dir(dir).env_remove(PASSWORD_VARIABLE);
     words.split_whitespace().fold(launcher, |launcher, word| match word.split_once('=') {

@@ -22,7 +22,8 @@ fn requests_are_counted_in_valid_exposition_format() {
     create(&mut client, 2, &[]);
     for sent in 1..=10 {
         assert_eq!(send(&mut client, &to_partition(1), &["a", "b"]).status(), 0);
-        // This also spaces the requests: those less than 20 us apart are only sampled for the histogram.
+        // Waiting for the metric also spaces the sends apart. The latency histogram records only a
+        // sample of the appends that are less than 20 us apart, and this test expects all ten.
         http.await_value("corelog_append_batches_total", sent.into());
     }
     for partition in 0..2 {

@@ -67,7 +67,8 @@ fn an_invalid_batch_is_refused_with_its_error_code() {
     assert_eq!(send(2, &damaged(40)), 4039, "the batch's checksum");
     assert_eq!(send(2, &damaged(256 + 48)), 4027, "a message's checksum");
     assert_eq!(send(2, &[&good[..], &[0]].concat()), 3, "a byte too many");
-    // None of the refused batches was stored.
+    // Send a valid batch. The poll must return only its two messages, which shows that no refused
+    // batch was stored.
     assert_eq!(send(2, &good), 0);
     let all = client.query(100, &poll_body(&CONSUMER, Some(0), PollFrom::First, 10, false));
     assert_eq!(parse_poll(&all).messages.len(), 2);
@@ -108,7 +109,8 @@ fn invalid_requests_get_the_same_error_codes_as_from_the_reference_server() {
     }
     let many = join([&named_id("nothing"), &1001_u32.to_le_bytes(), &name("t")]);
     assert_eq!(client.execute(132, &many).status(), 2015);
-    // The same holds for an option that is unknown, immutable or of the wrong type.
+    // An option that is unknown, immutable or of the wrong type is also reported in preference to a
+    // missing stream or topic.
     let fixed = join([&[2, 13, 0, 0, 0], b"enforce_fsync", &[3, 1, 0, 0, 0, 1]]);
     let kind = join([&[2, 14, 0, 0, 0], b"message_expiry", &[3, 1, 0, 0, 0, 1]]);
     for (options, code) in [(&unknown, 4041), (&fixed, 4041), (&kind, 4042)] {
@@ -131,7 +133,7 @@ fn a_repeated_change_is_applied_only_once() {
     let mut client = broker.log_in();
     let first = client.execute(128, &name("s"));
     first.expect_ok();
-    // Repeat the frame, as a client does after a slow connection.
+    // Send the same request again, as a client does if the reply is late.
     let again = client.frame(128, 0, &name("s"));
     client.send_raw(&again);
     assert_eq!(client.receive().body, first.body);

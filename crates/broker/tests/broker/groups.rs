@@ -52,7 +52,7 @@ fn partitions_are_rebalanced_as_members_join_and_leave() {
     // A member that disconnects also leaves the group.
     drop(b);
     until("all partitions", || assigned_partitions(&mut c), |own| *own == Some(vec![0, 1, 2, 3]));
-    // So does a member that logs out.
+    // A member that logs out also leaves the group.
     c.execute(3, &[]);
     c.log_in(PASSWORD).expect_ok();
     assert_eq!(assigned_partitions(&mut c), None);
@@ -89,7 +89,7 @@ fn only_the_assigned_member_can_poll_and_commit_in_a_partition() {
     assert_eq!(poll(&mut non_member, own, PollFrom::First).partition, u32::MAX);
 }
 
-/// The reference server returns nothing if a poll names no partition. This broker picks one of the
+/// Apache Iggy's server returns nothing if a poll names no partition. This broker picks one of the
 /// member's partitions, round-robin.
 #[test]
 fn a_poll_without_a_partition_rotates_through_the_assigned_ones() {
@@ -111,7 +111,7 @@ fn a_poll_without_a_partition_rotates_through_the_assigned_ones() {
     assert!(parse_poll(&a.query(100, &body)).messages.is_empty(), "all of it is done");
 }
 
-/// One request checks only a limited number of partitions.
+/// One poll checks at most 64 partitions, so only the second poll reaches partition 99.
 #[test]
 fn a_round_robin_poll_resumes_after_the_last_partition_checked() {
     let (_broker, mut a) = with_group(100);

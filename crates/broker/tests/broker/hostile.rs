@@ -12,7 +12,6 @@ use crate::messages::{
     CONSUMER, PollFrom, batch, create, poll_body, send_body, to_partition, topic,
 };
 
-/// The number of frames per client.
 const FRAMES: usize = 25_000;
 const CLIENTS: u64 = 4;
 /// The number of frames that are pipelined before their replies are checked.

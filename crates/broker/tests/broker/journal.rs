@@ -63,7 +63,7 @@ impl RunningBroker {
     /// Sends, and checks that some of the messages are only in the journal.
     fn send_journaled(&mut self, offsets: std::ops::Range<u64>) {
         self.http.await_value("corelog_journal_active", 1.0);
-        // In parallel, because the journal is used only while many partitions are busy.
+        // Send in parallel, because the journal is used only while many partitions are busy.
         let mut clients: Vec<_> = (0..USED_PARTITIONS).map(|_| log_in(&self.program)).collect();
         for offset in offsets {
             std::thread::scope(|scope| {
@@ -190,10 +190,11 @@ fn a_lost_journal_leaves_partitions_read_only_until_the_loss_is_accepted() {
         |why: &str| why.lines().all(|line| line.contains("corelog-broker losses"));
     until("explained", || running.http.get("/ready"), |it| it.0 == 503 && names_the_remedy(&it.1));
     running.program.await_log("partition_read_only");
-    // This opens every partition.
+    // Partitions are opened lazily, and polling each one opens them all.
     running.check(3);
-    // The broker must not reopen the partitions, which cannot help. A reopen would happen after a
-    // second and count another fault.
+    // The broker must not reopen the read-only partitions, because that cannot bring the journal
+    // back. It would do so after a second and count another fault, so check that the fault count
+    // stays constant over four health checks.
     running.http.await_value("corelog_faults_total", f64::from(USED_PARTITIONS));
     running.http.await_rise("corelog_broker_health_checks_total", 4);
     assert_eq!(running.http.metric("corelog_faults_total"), f64::from(USED_PARTITIONS));

@@ -185,7 +185,8 @@ fn partial_frames_of_many_clients_use_bounded_memory() {
     }
     let http = broker.http();
     http.await_metric(FRAME_BYTES, |bytes| bytes >= 4.0 * 60_000.0);
-    // A fifth frame would exceed a quarter of the frame memory.
+    // Frames of this size may together use only a quarter of the frame memory, so a fifth one has
+    // to wait.
     let mut waits = broker.log_in();
     let frame = waits.frame(160, 0, &body);
     std::thread::scope(|scope| {

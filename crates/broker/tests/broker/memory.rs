@@ -140,8 +140,9 @@ fn only_a_poll_of_a_large_batch_disconnects_a_stalled_oversized_frame() {
         let body = [poll_body(&CONSUMER, Some(0), from, 10, true), vec![0; padding]].concat();
         parse_poll(&consumer.query(100, &body)).messages.len()
     };
-    // The padding makes this request an oversized frame. Its poll must not wait for the memory that
-    // the frame holds.
+    // The padding makes the request larger than the frame memory, so it is charged to the budget
+    // for oversized frames and batches. The poll needs that budget too, and must not wait for the
+    // memory that its own request holds.
     assert_eq!(poll(PollFrom::Next, 1 << 20), 1);
     stalled.send_raw(&stalled.frame(160, 0, &vec![0; 1 << 20])[..1000]);
     broker.http().await_metric(FRAME_BYTES, |bytes| bytes > 0.0);

@@ -89,7 +89,8 @@ fn a_connection_that_migrates_during_a_stop_gets_its_reply_and_closes_cleanly() 
     let (begun, rest) = frames.split_at(frames.len() - 1);
     client.send_raw(begun);
     assert_eq!(client.receive().status(), 0);
-    // An idle connection on the target shard. When it is closed, the stop has reached that shard.
+    // Open an idle connection on the shard that `client` will migrate to. Once the broker closes
+    // this connection, that shard is known to be shutting down.
     let mut idle = broker.log_in();
     keep_sending(&mut idle, 3);
     let before = broker.http().metric(MIGRATIONS_METRIC);

@@ -142,8 +142,8 @@ fn group_lag_includes_partitions_without_a_stored_offset() {
     for (partition, count) in [(0, 5), (1, 40), (2, 60)] {
         send(&mut client, &to_partition(partition), &vec!["x"; count]).expect_ok();
     }
-    // The second pass has more lag series than a shard exports. A group's total must include the
-    // omitted ones.
+    // In the second iteration there are more per-partition lag metrics than a shard exports. A
+    // group's total lag must still include the partitions whose metrics are omitted.
     for groups in [0..2, 2..1100] {
         for group in groups.clone() {
             client.execute(139, &join([&topic(), &name(&format!("g{group}"))])).expect_ok();
@@ -339,7 +339,8 @@ fn readiness_returns_only_when_a_segment_can_be_created_again() {
         || send(&mut client, &to_partition(0), &[&large]).status(),
         |status| *status != 0,
     );
-    // Health checks are a second apart, and the refusal alone fails readiness for three seconds.
+    // A refused append alone makes `/ready` fail for three seconds. Wait for four health checks,
+    // which are a second apart, to show that it keeps failing while the segment cannot be created.
     http.await_rise("corelog_broker_health_checks_total", 4);
     let why = http.await_get("/ready", 503, "appends are failing");
     assert!(why.contains(PARTITION), "{why}");

@@ -9,7 +9,9 @@ use crate::messages::{
 };
 use crate::running::TestBroker;
 
-/// The flags that allow a command, from the table in the protocol's description.
+/// This constant and the following ones list the permission flags, any one of which allows a
+/// command, as documented for the protocol. The prefix `s.` marks a grant on a stream, and `t.` one
+/// on a topic.
 const ANYONE: &str = "anyone";
 const SERVERS: &str = "manage_servers read_servers";
 const READ_USERS: &str = "manage_users read_users";

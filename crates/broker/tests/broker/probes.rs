@@ -19,7 +19,8 @@ fn a_starting_broker_is_healthy_and_reports_its_progress() {
     let program = broker(&data).start();
     create(&mut log_in(&program), 3, &[]);
     program.terminate();
-    // Opening a pipe blocks, which stalls the startup.
+    // Make the users file a named pipe. The broker blocks when it opens the pipe, which stalls its
+    // startup.
     mkfifoat(CWD, data.path().join("users"), Mode::RWXU).unwrap();
 
     // Choose the address in advance, because the broker prints it only after startup.

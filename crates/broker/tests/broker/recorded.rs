@@ -1,4 +1,4 @@
-//! Recorded traffic between the reference server and real clients.
+//! Recorded traffic between Apache Iggy's server and real clients.
 
 use std::path::{Path, PathBuf};
 

@@ -1,4 +1,5 @@
-//! Requests that released and newer Iggy clients send, but that version 0.11.0-edge.4 did not.
+//! Tests the requests in which Iggy clients of version 0.11.0 and later differ from the pre-release
+//! 0.11.0-edge.4.
 
 use corelog::format::{HeaderValue, OptionsBuilder};
 
@@ -79,7 +80,7 @@ fn a_login_of_protocol_0_12_gets_the_version_error() {
     let broker = TestBroker::start();
     let mut client = broker.connect();
     let mut frame = client.frame(1, 0, &login(12 << 10, "0.11.1-edge.5"));
-    // A random request id where 0.11 has the checksum.
+    // Protocol 0.12 puts a random request id in the header field where 0.11 has the checksum.
     frame[144..160].fill(0xA7);
     client.send_raw(&frame);
     assert_eq!(client.receive().eviction_reason(), 14);

@@ -1,6 +1,6 @@
-//! Replays a recording of the reference server and real clients, request by request. Each reply
-//! must have the recorded command, status, operation and body, except for server-specific fields
-//! (see `reply_fields`).
+//! Replays recorded traffic between Apache Iggy's server and real clients, request by request. Each
+//! reply must have the recorded command, status, operation and body, except for server-specific
+//! fields (see `reply_fields`).
 
 use std::collections::HashMap;
 
@@ -11,8 +11,8 @@ use crate::recorded::{Exchange, exchanges, recorded_batches};
 use crate::reply_fields::fields;
 use crate::running::TestBroker;
 
-/// The connection and sequence number of the first poll that needs the batches whose sends the
-/// recording omits.
+/// The recording omits some sends, so the test has to send those batches itself. This is the
+/// connection id and the sequence number of the first recorded poll that reads them.
 const POLL_OF_OMITTED_BATCHES: (u64, u64) = (0, 45);
 
 #[test]

@@ -33,13 +33,13 @@ impl<'a> FieldParser<'a> {
         u32::from_le_bytes(self.keep(name, 4).try_into().unwrap()) as usize
     }
 
-    /// Keeps a field that has a length prefix of one byte.
+    /// Adds a field with a length prefix of one byte to the fields to compare.
     fn keep_u8_prefixed(&mut self, name: &str) {
         let len = usize::from(self.keep("length", 1)[0]);
         self.keep(name, len);
     }
 
-    /// Keeps a field that has a length prefix of four bytes.
+    /// Adds a field with a length prefix of four bytes to the fields to compare.
     fn keep_u32_prefixed(&mut self, name: &str) {
         let len = self.u32("length");
         self.keep(name, len);

@@ -94,7 +94,8 @@ fn a_stop_waits_for_requests_in_flight_until_a_second_signal() {
     finishing.send_raw(&frame[300..]);
     assert_eq!(finishing.receive().status(), 0, "what was begun is answered");
     assert!(finishing.try_receive().is_err(), "and is the last one");
-    // The broker keeps reading until the client closes, so that a reset cannot discard the reply.
+    // Close the client's end. The broker waits for this, because closing its socket first could
+    // send a TCP reset, which would discard the last reply.
     drop(finishing);
     assert!(!process.has_exited(), "it waits for the other one");
     process.signal(Signal::TERM);

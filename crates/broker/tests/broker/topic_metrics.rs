@@ -76,7 +76,8 @@ fn traffic_counters_survive_a_purge_but_not_a_topic_deletion() {
     assert_eq!((traffic(http, "1"), traffic(http, "other")), ([0; 4], [0; 4]));
     assert_eq!(sizes(http)[0], 0);
 
-    // No scrape happens between this send and the re-creation of the topic.
+    // Do not scrape the metrics between this send and the re-creation of the topic. The send must
+    // not count for the new topic, even if no scrape has seen the deletion.
     assert_eq!(send(&mut client, &to_partition(0), &["d"]).status(), 0);
     client.execute(DELETE_TOPIC, &topic()).expect_ok();
     create_topic(&mut client, TOPIC);

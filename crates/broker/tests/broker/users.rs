@@ -151,7 +151,7 @@ fn one_user_cannot_fill_the_queue_that_logins_wait_in() {
     let mut clients: Vec<_> = (0..60).map(|_| Client::connect(program.listen())).collect();
     clients.iter_mut().for_each(|it| _ = it.log_in_with("1.0", &["mallory", SECRET]).expect_ok());
     let body = join([&named_id("mallory"), &name(SECRET), &name(SECRET)]);
-    // All requests arrive at once.
+    // Pause the broker while the requests are sent, so that it receives them all at once.
     program.signal(Signal::STOP);
     clients.iter_mut().for_each(|client| client.send_raw(&client.frame(144, 0, &body)));
     program.signal(Signal::CONT);
@@ -164,7 +164,7 @@ fn a_full_users_file_refuses_new_users_but_accepts_revocations() {
     let mut broker = TestBroker::start();
     let mut root = broker.log_in();
     create_user(&mut root, "alice", &[0]).expect_ok();
-    // A padded hash brings the file to exactly its limit.
+    // Pad a password hash so that the users file has exactly its maximum size of 16 MiB.
     broker.restart_with(|config| {
         let bytes = fs::read(config.data.join("users")).unwrap();
         let (before, hash) = decode_users(&bytes).unwrap().split_once("$argon2").unwrap();
@@ -247,7 +247,8 @@ fn a_corrupt_or_newer_users_file_fails_startup_and_is_not_modified() {
     }
 }
 
-/// The fixtures are never rewritten. Their `root-password` is from a release without users.
+/// The fixture files were written by earlier releases and must never be regenerated. The
+/// `root-password` fixture is from a release that had only the root user.
 #[test]
 fn credential_files_of_earlier_releases_can_be_read() {
     let mut broker = TestBroker::start_with(|config| {

@@ -99,7 +99,8 @@ fn serve_and_extend(node: &Node, specimen: &mut Specimen, step: u32, is_new: boo
         node.run("--scrub").unwrap();
     }
     let log = broker.process.log();
-    // The previous release reports that it ignores the fork records of a restore.
+    // A restore by this build writes `.fork` files, which the previous release does not know. Skip
+    // its warnings about ignoring them.
     let lines = log.lines().filter(|line| is_new || !line.ends_with(".fork"));
     let log = lines.collect::<Vec<_>>().join("\n");
     for alarm in [" ERROR ", "WARN corelog::tier", "WARN corelog::open", "corelog::damage"] {

@@ -6,7 +6,8 @@ use crate::running::TestBroker;
 /// The password of every user but root.
 pub(crate) const SECRET: &str = "a-users-secret";
 
-/// The flags of each level, in the order of the protocol.
+/// The names of the global permission flags, in the protocol's order. The stream and topic flags
+/// follow below.
 pub(crate) const GLOBAL_FLAGS: [&str; 10] = [
     "manage_servers",
     "read_servers",

@@ -1,5 +1,5 @@
-//! A test client that encodes frames by hand, independently of the broker's and the reference
-//! server's protocol code.
+//! A test client that encodes frames by hand, independently of the protocol code of this broker and
+//! of Apache Iggy.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -199,14 +199,16 @@ impl Reply {
         self.header[255]
     }
 
-    /// The code in the result section; 0 for success.
+    /// The error code in the result section, which is the list of error codes at the start of the
+    /// body. It is 0 on success.
     pub(crate) fn result(&self) -> u32 {
         assert_eq!((self.command(), self.status()), (8, 0), "{self:?}");
         let number = |at: usize| u32::from_le_bytes(self.body[at..at + 4].try_into().unwrap());
         if number(0) == 0 { 0 } else { number(8) }
     }
 
-    /// Asserts that the result section reports success, and returns the payload after it.
+    /// Asserts that the body starts with an empty list of error codes, and returns the payload
+    /// after it.
     pub(crate) fn expect_ok(&self) -> &[u8] {
         assert_eq!(self.result(), 0, "{self:?}");
         &self.body[4..]

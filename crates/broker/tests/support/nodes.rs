@@ -1,7 +1,8 @@
 //! Broker processes that keep their addresses across restarts.
 //!
 //! They have the default election timeout, so on a loaded machine the leader may change at any
-//! time. Only a sole voter is certain to lead. With more voters, send requests through [`leader`].
+//! time. Only a sole voter is certain to lead. With more voters, send requests through
+//! [`leader_client`].
 
 pub(crate) mod leader;
 pub(crate) mod segments;
@@ -31,8 +32,9 @@ pub(crate) struct Nodes {
     pub(crate) token: Option<String>,
     /// The connection that has served the last request to the leader.
     session: Cell<Option<Client>>,
-    /// Holds a port from which the nodes' loopback IP is derived. No other process can get the same
-    /// IP, so fixed ports on it are free.
+    /// A listener that reserves an ephemeral port. The nodes' IP address is `127.x.y.1`, where `x`
+    /// and `y` are the bytes of that port. No other test can get the same address, so the nodes can
+    /// use fixed ports on it.
     reservation: TcpListener,
     dir: TempDir,
 }
@@ -40,8 +42,9 @@ pub(crate) struct Nodes {
 impl Nodes {
     pub(crate) fn new() -> Nodes {
         let dir = directory();
-        // The nodes read the secret with the BOM and CRLF of a Windows editor. Commands read the
-        // plain file.
+        // The nodes read the cluster secret from a file with a BOM and CRLF, as a Windows editor
+        // writes it, and the admin commands from a file without them. Both must yield the same
+        // secret.
         fs::write(dir.path().join("secret"), "\u{feff}a secret of the tests\r\n").unwrap();
         fs::write(dir.path().join("plain"), "a secret of the tests").unwrap();
         Nodes {
@@ -250,7 +253,7 @@ impl Nodes {
         self.http(node).await_get("/ready", 503, why)
     }
 
-    /// Calls `write` to create an entry, and waits until `node` has stored a new checkpoint.
+    /// Calls `write` to create a Raft entry, and waits until `node` has stored a new checkpoint.
     pub(crate) fn await_checkpoint(&self, node: usize, write: impl FnOnce()) {
         let read = || fs::read(self.data(node).join("cluster/checkpoint")).unwrap();
         let before = read();

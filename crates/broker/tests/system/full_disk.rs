@@ -21,7 +21,6 @@ use crate::running::TestBroker;
 const DISK_BYTES: u64 = 96 << 20;
 const FILLER_BYTES: u64 = 48 << 20;
 
-/// The number of messages per batch, and the length of each payload.
 const MESSAGES: u32 = 64;
 const PAYLOAD: usize = 4000;
 
@@ -89,7 +88,8 @@ fn a_full_disk_refuses_sends_and_nothing_else() {
     assert_eq!(check(&mut client), sent);
 }
 
-/// Rewriting the tail block needs new space on btrfs, so a full disk fails a write.
+/// btrfs is copy-on-write, so even rewriting a segment's last block needs new space. A full disk
+/// therefore fails the write itself, which poisons the partition.
 #[test]
 fn a_partition_poisoned_by_a_full_btrfs_recovers_when_space_is_freed() {
     let dir = directory();
@@ -141,7 +141,8 @@ fn a_first_send_to_a_full_disk_is_refused_until_there_is_space() {
     assert_eq!(check(&mut client), u64::from(MESSAGES));
 }
 
-/// With the journal, the second partition has no directory and cannot get one.
+/// With the journal, a partition gets its directory on first use. The second partition is never
+/// used, so the backup must work although that directory cannot be created on the full disk.
 #[test]
 fn a_full_disk_can_be_backed_up_with_a_running_or_stopped_broker() {
     for (kind, mib, journal) in [("ext4", 32, false), ("ext4", 32, true), ("btrfs", 160, true)] {

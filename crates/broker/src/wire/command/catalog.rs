@@ -3,20 +3,20 @@
 use super::{MalformedBody, Reader};
 use corelog::format::{Identifier, OptionsBlock};
 
-/// CREATE_STREAM.
+/// The request body of CREATE_STREAM.
 pub(crate) struct CreateStream<'a> {
     pub(crate) name: &'a str,
     pub(crate) options: OptionsBlock<'a>,
 }
 
-/// UPDATE_STREAM.
+/// The request body of UPDATE_STREAM.
 pub(crate) struct UpdateStream<'a> {
     pub(crate) stream: Identifier<'a>,
     pub(crate) name: &'a str,
     pub(crate) options: OptionsBlock<'a>,
 }
 
-/// CREATE_TOPIC.
+/// The request body of CREATE_TOPIC.
 pub(crate) struct CreateTopic<'a> {
     pub(crate) stream: Identifier<'a>,
     pub(crate) partitions: u32,
@@ -24,7 +24,7 @@ pub(crate) struct CreateTopic<'a> {
     pub(crate) options: OptionsBlock<'a>,
 }
 
-/// UPDATE_TOPIC.
+/// The request body of UPDATE_TOPIC.
 pub(crate) struct UpdateTopic<'a> {
     pub(crate) topic: TopicPath<'a>,
     pub(crate) name: &'a str,
@@ -32,27 +32,27 @@ pub(crate) struct UpdateTopic<'a> {
 }
 
 /// Identifies a topic. It is the whole body of GET_TOPIC, DELETE_TOPIC, PURGE_TOPIC and
-/// GET_CONSUMER_GROUPS.
+/// The request body of GET_CONSUMER_GROUPS.
 #[derive(Clone, Copy)]
 pub(crate) struct TopicPath<'a> {
     pub(crate) stream: Identifier<'a>,
     pub(crate) topic: Identifier<'a>,
 }
 
-/// CREATE_PARTITIONS and DELETE_PARTITIONS.
+/// The request body of CREATE_PARTITIONS and DELETE_PARTITIONS.
 pub(crate) struct PartitionsChange<'a> {
     pub(crate) topic: TopicPath<'a>,
     pub(crate) count: u32,
 }
 
-/// DELETE_SEGMENTS.
+/// The request body of DELETE_SEGMENTS.
 pub(crate) struct DeleteSegments<'a> {
     pub(crate) topic: TopicPath<'a>,
     pub(crate) partition: u32,
     pub(crate) count: u32,
 }
 
-/// CREATE_CONSUMER_GROUP.
+/// The request body of CREATE_CONSUMER_GROUP.
 pub(crate) struct CreateGroup<'a> {
     pub(crate) topic: TopicPath<'a>,
     pub(crate) name: &'a str,

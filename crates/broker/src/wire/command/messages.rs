@@ -17,7 +17,7 @@ pub(crate) struct SendMessages<'a> {
     pub(crate) batch: Range<usize>,
 }
 
-/// POLL_MESSAGES.
+/// The request body of POLL_MESSAGES.
 pub(crate) struct PollMessages<'a> {
     pub(crate) consumer: Consumer<'a>,
     pub(crate) topic: TopicPath<'a>,
@@ -34,13 +34,13 @@ pub(crate) struct OffsetPath<'a> {
     pub(crate) partition: Option<u32>,
 }
 
-/// STORE_CONSUMER_OFFSET.
+/// The request body of STORE_CONSUMER_OFFSET.
 pub(crate) struct StoreOffset<'a> {
     pub(crate) path: OffsetPath<'a>,
     pub(crate) offset: u64,
 }
 
-/// FLUSH_UNSAVED_BUFFER.
+/// The request body of FLUSH_UNSAVED_BUFFER.
 pub(crate) struct Flush<'a> {
     pub(crate) topic: TopicPath<'a>,
     pub(crate) partition: u32,

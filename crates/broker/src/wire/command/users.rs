@@ -10,7 +10,7 @@ use crate::users::{Grant, Grants, PermissionFlags, Permissions};
 /// The limit on stream and topic grants in one user's permissions.
 const GRANTS_MAX: usize = 16_384;
 
-/// CREATE_USER.
+/// The request body of CREATE_USER.
 pub(crate) struct CreateUser<'a> {
     pub(crate) name: &'a str,
     pub(crate) password: &'a [u8],
@@ -19,7 +19,7 @@ pub(crate) struct CreateUser<'a> {
     pub(crate) options: OptionsBlock<'a>,
 }
 
-/// UPDATE_USER.
+/// The request body of UPDATE_USER.
 pub(crate) struct UpdateUser<'a> {
     pub(crate) user: Identifier<'a>,
     pub(crate) name: Option<&'a str>,
@@ -27,20 +27,20 @@ pub(crate) struct UpdateUser<'a> {
     pub(crate) options: OptionsBlock<'a>,
 }
 
-/// CHANGE_PASSWORD.
+/// The request body of CHANGE_PASSWORD.
 pub(crate) struct ChangePassword<'a> {
     pub(crate) user: Identifier<'a>,
     pub(crate) current: &'a [u8],
     pub(crate) new: &'a [u8],
 }
 
-/// UPDATE_PERMISSIONS.
+/// The request body of UPDATE_PERMISSIONS.
 pub(crate) struct UpdatePermissions<'a> {
     pub(crate) user: Identifier<'a>,
     pub(crate) permissions: Option<Permissions>,
 }
 
-/// CREATE_PERSONAL_ACCESS_TOKEN.
+/// The request body of CREATE_PERSONAL_ACCESS_TOKEN.
 pub(crate) struct CreateToken<'a> {
     pub(crate) name: &'a str,
     /// The token's lifetime, or `None` if it never expires.

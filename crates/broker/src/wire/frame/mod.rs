@@ -24,8 +24,8 @@ mod command {
     pub(super) const EVICTION: u8 = 13;
 }
 
-/// The byte positions of the header fields. The fields before `CLIENT` are common to all three
-/// kinds of frames.
+/// The byte positions of the header fields. The fields before `CLIENT_ID_AT` are common to
+/// requests, replies and evictions.
 mod position {
     pub(super) const SIZE: usize = 48;
     pub(super) const COMMAND: usize = 60;

@@ -39,7 +39,8 @@ impl Eviction {
 }
 
 /// Encodes the header of a reply with a body of `body_len` bytes. `operation` is the reply's
-/// operation code. The `session` number is written to both the op and the commit field.
+/// operation code. The header's op number and commit number, which belong to Iggy's replication
+/// protocol, are both set to `session`.
 pub(crate) fn encode_reply_header(
     request: &Request,
     operation: u8,

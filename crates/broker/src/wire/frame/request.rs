@@ -20,7 +20,7 @@ pub(crate) struct Request {
     pub(crate) checksum: u128,
 }
 
-/// Why a header is invalid. The reference server drops such a frame.
+/// Why a header is invalid. Apache Iggy's server drops such a frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum FrameError {
     /// `size` is below the header's length or above the limit, so the following frames cannot be
@@ -41,8 +41,8 @@ pub(crate) enum FrameError {
     /// The client id is 0.
     #[error("invalid client id 0")]
     NoClient,
-    /// A login has a session or request number, or an operation other than a login or a query lacks
-    /// one.
+    /// The session number or the request number does not fit the operation. Both must be zero in a
+    /// login, and non-zero in every other operation except a query.
     #[error("invalid session or request number for this operation")]
     Session,
 }

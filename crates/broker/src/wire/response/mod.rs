@@ -54,7 +54,8 @@ impl Response {
         Response::success(Vec::new())
     }
 
-    /// The reply to a successful change: an empty result section, followed by `payload`.
+    /// The reply to a successful change: an empty list of error codes (the result section),
+    /// followed by `payload`.
     pub(crate) fn change_succeeded(payload: &[u8]) -> Response {
         let mut head = Vec::with_capacity(4 + payload.len());
         put_u32(&mut head, 0);
@@ -67,7 +68,8 @@ impl Response {
         Response::Reply { status: status.0, body: ResponseBody::default() }
     }
 
-    /// An error reply with `status` in the result section.
+    /// An error reply with `status` in the result section, which is the list of error codes at the
+    /// start of the body.
     pub(crate) fn failed(status: Status) -> Response {
         let mut head = Vec::with_capacity(12);
         for number in [1, 0, status.0] {

@@ -23,7 +23,7 @@ pub(crate) struct ClientInfo {
 /// Encodes the reply to a successful login.
 pub(crate) fn encode_login(user: u32, session: u64) -> Vec<u8> {
     let mut out = Vec::with_capacity(64);
-    // An empty result section, which means success.
+    // The body starts with the number of error codes, which is 0 on success.
     put_u32(&mut out, 0);
     put_u32(&mut out, user);
     put_u64(&mut out, session);
@@ -157,7 +157,7 @@ pub(crate) fn encode_stats(stats: &ServerStats) -> Vec<u8> {
     texts.into_iter().for_each(|text| put_length_prefixed(&mut out, text.as_bytes()));
     put_length_prefixed(&mut out, SERVER_VERSION.as_bytes());
     put_u32(&mut out, SERVER_VERSION_NUMBER);
-    // The number of cache metrics. The reference server also reports none.
+    // The number of cache metrics. Apache Iggy's server also reports none.
     put_u32(&mut out, 0);
     put_u32(&mut out, stats.threads);
     put_u64(&mut out, stats.free_disk);

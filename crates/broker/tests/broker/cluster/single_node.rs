@@ -1,4 +1,4 @@
-//! Single-node clusters: their options, released storage formats and losses.
+//! Tests single-node clusters: their options, data directories of earlier releases, and lost data.
 
 use std::fs;
 

@@ -210,7 +210,8 @@ fn rename(fixture: &TierFixture, from: &str, to: &str) {
     fs::rename(fixture.path(from), fixture.path(to)).unwrap();
 }
 
-/// Returns a fixture without a bucket that holds `messages` messages. Its broker is stopped.
+/// Returns a fixture with tiering off, whose partition holds `messages` messages. Its broker is
+/// stopped.
 fn untiered_with_messages(segment_size: &str, messages: u64) -> TierFixture {
     let fixture = untiered();
     let mut broker = fixture.start("data", "");
@@ -290,7 +291,8 @@ fn a_truncated_tail_is_listed_until_it_is_accepted() {
         run(&fixture, "data", "--losses --accept 0/0/0:2-end --yes", 0, "Accepted 0/0/0:2-end.");
         run(&fixture, "data", "--losses", 0, "No unresolved loss");
     }
-    // Recovery leaves such a copy when it restores a batch from the journal.
+    // Put a damaged copy of messages that the log still has into the quarantine, as recovery does
+    // when it restores a batch from the journal. Such a copy must not count as a loss.
     let copy = fixture.path(&format!("{PARTITION}/quarantine/{:020}.altered", 0));
     assert!(copy.with_file_name(format!("{:020}.log.accepted.1", 2)).exists());
     fs::copy(segment(&fixture, 0), &copy).unwrap();
@@ -307,7 +309,8 @@ fn a_hand_over_fails_until_a_truncated_tail_is_accepted() {
     fs::write(&manifest, &earlier_mark).unwrap();
     damage(&segment(&fixture, 0), 2);
     fixture.url = fixture.path("cold").display().to_string();
-    // The first command truncates the tail itself.
+    // The first `--hand-over` runs recovery, which truncates the tail. The second must still fail,
+    // because the loss has not been accepted.
     for expected in ["truncated 4 or more messages", "corelog-broker losses"] {
         run(&fixture, "data", "--hand-over", 1, expected);
     }
@@ -406,7 +409,8 @@ fn a_second_truncation_at_the_same_offset_keeps_the_first_loss_listed() {
         copies.push(copy("altered").unwrap());
     }
     assert!(copies[0] != copies[1] && copy("log.altered.0").unwrap() == copies[0]);
-    // The log has the messages of the second copy, as it does after the journal has restored them.
+    // Make the second quarantined file match the log, as if its messages had been restored from the
+    // journal. Only the first quarantined file then holds lost messages.
     fixture.start("data", "").send(2..3);
     let second = fixture.path(&format!("{PARTITION}/quarantine/{:020}.altered", 2));
     fs::copy(segment(&fixture, 0), second).unwrap();

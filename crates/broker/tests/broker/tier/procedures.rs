@@ -46,7 +46,8 @@ fn a_killed_brokers_bucket_can_be_handed_over_restored_read_only_and_taken_over(
     assert_eq!(owner.verify_from(0), 15);
     drop(owner);
 
-    // A broker reuses these offsets only if it runs without its bucket.
+    // Make the former owner diverge by writing offset 10, which the new owner has already used. It
+    // accepts that send only with tiering off.
     fixture.start("data", "--tier off").send(10..11);
     run(&fixture, "data", "--take-over", 1, "differs from offset 10");
     run(&fixture, "data", "--take-over --keep-local", 0, "kept the local messages from offset 10");

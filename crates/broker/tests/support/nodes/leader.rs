@@ -33,8 +33,8 @@ pub(crate) fn classify_reply(reply: io::Result<Reply>) -> Result<Reply, Refusal>
     }
 }
 
-/// Like [`Client::execute`], but returns refusals as errors. The operation's reply must have a
-/// result section.
+/// Like [`Client::execute`], but returns an error if the request should be retried. The reply to
+/// `operation` must be one whose body starts with a list of error codes.
 pub(crate) fn try_change(
     client: &mut Client,
     operation: u8,
@@ -133,7 +133,7 @@ impl Nodes {
         );
     }
 
-    /// Commits an entry that changes nothing in the topic.
+    /// Commits a Raft entry that does not affect the test topic, by creating an unrelated stream.
     pub(crate) fn commit_entry(&self) {
         self.change(128, &name(&format!("scratch-{}", fastrand::u64(..))));
     }
@@ -146,7 +146,8 @@ impl Nodes {
         };
         while !self.with_client(send) {
             self.session.take();
-            // Once a later entry is committed, the outcome of the send is final.
+            // The connection closed, so the send may or may not be committed later. Committing a
+            // later Raft entry decides that, and the poll then shows whether to send again.
             self.commit_entry();
             let poll = poll_body(&CONSUMER, Some(0), PollFrom::Offset(offset), 1, false);
             if !parse_poll(&self.query(100, &poll)).messages.is_empty() {

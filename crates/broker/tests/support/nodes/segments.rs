@@ -1,4 +1,5 @@
-//! The segment files of the first partition in a data directory or an entry log.
+//! Helpers for the segment files of the first partition, either in a node's data directory or in
+//! the directory of its Raft log.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -25,7 +26,7 @@ pub(crate) fn base_offsets(root: &Path) -> Vec<u64> {
     segments(root).into_iter().map(base).collect()
 }
 
-/// The segment that holds the message at `offset`, and the position of its label.
+/// The segment that holds the message at `offset`, and the position of its payload in that file.
 fn find(root: &Path, offset: u64) -> Option<(PathBuf, usize)> {
     segments(root).into_iter().find_map(|path| {
         let (bytes, label) = (fs::read(&path).ok()?, label(offset));
@@ -34,7 +35,7 @@ fn find(root: &Path, offset: u64) -> Option<(PathBuf, usize)> {
     })
 }
 
-/// Waits until a segment has the label of the message at `offset`.
+/// Waits until a segment file contains the message at `offset`.
 pub(crate) fn await_stored(root: &Path, offset: u64) {
     let what = format!("{} in {}", label(offset), root.display());
     until(&what, || find(root, offset), Option::is_some);

@@ -56,12 +56,14 @@ fn a_standalone_broker_becomes_a_cluster_and_all_state_survives_a_failover() {
     let unhealthy = (nodes.address(lost).port(), 1, 3);
     until("an unhealthy node", || roster(&nodes.query(12, &[])), |all| all[lost] == unhealthy);
 
-    // The node's environment variable still has the old password.
+    // The node restarts with the old root password in its environment, which it must ignore in
+    // favour of the replicated one.
     nodes.start(lost);
     nodes.settle();
     nodes.try_log_in_with(lost, &["iggy", "changed"]).unwrap();
     nodes.await_log(lost, "password_ignored");
-    // The stopping leader becomes a follower only if it has learnt of its successor's election.
+    // A stopping leader must hand over before it exits. It logs `role=follower` only once it has
+    // learnt that a successor was elected.
     let log = nodes.stop(nodes.leader());
     let handover = log.split_once("it is stopping");
     assert!(handover.is_some_and(|(_, after)| after.contains("role=follower")), "{log}");
@@ -134,8 +136,8 @@ fn uncommitted_writes_are_not_acknowledged_or_visible_and_are_rolled_back() {
     nodes.send(1, "two");
     nodes.change(161, &store_body(&CONSUMER, 0));
     nodes.settle();
-    // Heartbeats get through, so the leader keeps serving. The dropped batch blocks its entry and
-    // all later entries.
+    // Drop large batches between the nodes. Heartbeats still get through, so the leader keeps
+    // serving, but neither the Raft entry of a large batch nor any later entry can be committed.
     links.change(|conditions| conditions.drops_batches = true);
     let large = send_body(&to_partition(0), 1, &batch(&[&"X".repeat(100_000)]));
     let (old, waiting) = nodes.on_leader(|leader| {

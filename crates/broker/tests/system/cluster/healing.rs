@@ -86,7 +86,8 @@ fn a_refill_logs_no_error_even_across_a_restart_but_corruption_does() {
     nodes.settle();
     let log = nodes.await_log(2, "segment_repaired");
     assert!(log.contains("partition_refilling"), "{log}");
-    // On a slow machine, the peers may start too late for the first attempts.
+    // Ignore errors about unavailable peers: on a slow machine, node 2 may try to copy the
+    // partition before the other nodes have started.
     let is_alarm = |line: &&str| line.contains(" ERROR ") && !line.contains("is unavailable");
     assert_eq!(log.lines().find(is_alarm), None);
     assert_eq!(nodes.http(2).metric("corelog_corrupt_reads_total"), 0.0);
@@ -107,7 +108,8 @@ fn a_node_that_returns_with_the_last_copy_repairs_the_others_after_later_sends()
     nodes.send_all(0..10, 70_000);
     nodes.send_all(10..20, 100);
     nodes.settle();
-    // The first checkpoint may have begun before the last send.
+    // Wait for two checkpoints, because the first may have begun before the last send and so may
+    // not cover it.
     (0..2).for_each(|_| nodes.await_checkpoint(2, || nodes.commit_entry()));
     nodes.kill(0);
     nodes.kill(2);
@@ -164,8 +166,8 @@ fn a_follower_with_a_rolled_back_directory_catches_up() {
     nodes.assert_serves(0..5);
 }
 
-/// The only intact copy of batch 3 is in the quarantine of node 1, which has lost the entries that
-/// refer to it.
+/// Checks that batch 3 is repaired when its only intact copy is in the quarantine of node 1, which
+/// has also lost the Raft entries that refer to the batch.
 fn heal_from_a_peers_quarantine(is_checkpointed: bool) {
     let mut nodes = Nodes::new();
     nodes.options = vec!["--cluster-checkpoint", "1h"];
@@ -183,7 +185,8 @@ fn heal_from_a_peers_quarantine(is_checkpointed: bool) {
     let marks = [0, 1].map(|node| with_bytes(nodes.data(node).join(PARTITION).join("manifest")));
     let (earlier, entries) = with_bytes(segments(&nodes.path("1/cluster/log")).pop().unwrap());
     nodes.send_all(1..7, LARGE);
-    // Later entries make the checkpoint advance, and the entries of the batches are purged.
+    // If `is_checkpointed`, send three more messages. Each causes a new checkpoint on node 0, which
+    // then purges the Raft entries of the earlier batches.
     let end = if is_checkpointed { 10 } else { 7 };
     for offset in 7..end {
         nodes.await_checkpoint(0, || nodes.send_all(offset..offset + 1, LARGE));

@@ -10,21 +10,22 @@ use corelog_testkit::wait::until;
 
 use crate::nodes::Nodes;
 
-/// The maximum length of a heartbeat or report. Anything longer is treated as a batch.
+/// The maximum length of a control message, such as a heartbeat. Anything longer is treated as a
+/// batch.
 const CONTROL_BYTES: usize = 4096;
 
 #[derive(Clone, Default)]
 pub(super) struct Conditions {
     /// The added latency in each direction.
     pub(super) delay: Duration,
-    /// Each connection to this node carries about 2 MB/s.
+    /// The node, if any, whose incoming connections are each limited to about 2 MB/s.
     pub(super) throttled: Option<usize>,
     /// If set, the remaining byte budget for batches to the throttled node. Batches wait when it is
     /// used up.
     pub(super) credit: Option<usize>,
     /// Pairs of nodes that cannot reach each other.
     pub(super) cut: Vec<(usize, usize)>,
-    /// A connection breaks when it carries a large batch.
+    /// Whether the proxy closes a connection as soon as it carries a large batch.
     pub(super) drops_batches: bool,
     ids: Vec<u64>,
     connections: usize,
@@ -80,7 +81,6 @@ impl Links {
         change(&mut self.0.lock().unwrap());
     }
 
-    /// How many connections have been opened.
     pub(super) fn connections(&self) -> usize {
         self.0.lock().unwrap().connections
     }

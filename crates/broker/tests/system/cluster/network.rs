@@ -88,7 +88,8 @@ fn an_idle_cluster_renews_its_connections_without_failed_requests() {
     nodes.create(1, &[]);
     nodes.settle();
     let (before, starts) = (links.connections(), [0, 1, 2].map(|node| nodes.log(node).len()));
-    // Two rounds of reconnections take longer than a follower's timeout for idle connections.
+    // Wait until the connection to each follower has been renewed twice. By then, a follower's
+    // timeout for idle connections has passed at least once.
     until("two new connections per follower", || links.connections() - before, |new| *new >= 4);
     nodes.send_all(0..1, 10);
     nodes.settle();

@@ -29,7 +29,7 @@ fn damaged_credential_files_are_rewritten() {
     let mut nodes = form_cluster(&[]);
     nodes.change(141, &join([&name("alice"), &name(SECRET), &[1, 0]]));
     nodes.settle();
-    // Byte 14 is the version.
+    // Byte 14 of the users file is its format version.
     for (name, at) in [("users", 60), ("users", 14), ("root-password", 0)] {
         let path = nodes.data(2).join(name);
         let intact = fs::read(nodes.data(0).join(name)).unwrap();
@@ -46,7 +46,8 @@ fn the_catalog_and_partition_directories_are_restored_from_the_peers() {
     let mut nodes = form_cluster(&[]);
     let (catalog, mut older) = (nodes.path("2/catalog.redb"), Vec::new());
     nodes.send_all(0..2, LARGE);
-    // The node also misses a purge, so its partition is one that the leader no longer lists.
+    // The topic is also purged while the node is down, so the node's partition directory has an
+    // incarnation that the leader's catalog no longer lists.
     restart_after(&mut nodes, |nodes| {
         older = fs::read(&catalog).unwrap();
         fs::remove_file(&catalog).unwrap();
@@ -142,8 +143,8 @@ fn a_returning_volume_does_not_bring_back_an_unacknowledged_send() {
     let payload = label(ABANDONED) + &"x".repeat(LARGE);
     let node = nodes.on_leader(|leader| {
         let mut client = nodes.try_log_in(leader)?;
-        // The leader's lease is still valid when its links are cut, so it accepts the send and
-        // later closes the connection.
+        // The leader's leadership lease is still valid just after its links are cut, so it accepts
+        // and stores the send. It cannot commit it, and later closes the connection.
         links.change(|it| it.cut = nodes.others(leader).iter().map(|to| (leader, *to)).collect());
         match try_send(&mut client, 0, &payload).unwrap_err() {
             Refusal::Closed => Ok(leader),
@@ -160,8 +161,10 @@ fn a_returning_volume_does_not_bring_back_an_unacknowledged_send() {
     links.change(|it| (it.cut, it.drops_batches) = (Vec::new(), false));
     nodes.send_all(2..3, 100);
     nodes.start(node);
-    // The old volume ends at the committed end offset in the first case, and before it in the
-    // others. The last case has no fork records, as in an earlier release.
+    // Restore the old `streams` directory, which holds the uncommitted message at offset 2, three
+    // times. In the first case its log is as long as the committed one, and in the others it is
+    // shorter. The last case also removes `cluster/forks`, which records the offsets that were
+    // reassigned, because earlier releases did not write it.
     for (later_sends, has_forks) in [(3..3, true), (3..5, true), (5..5, false)] {
         nodes.send_all(later_sends, 100);
         nodes.settle();

@@ -32,7 +32,8 @@ fn expired_unread_messages_reach_new_nodes_and_are_deleted_everywhere_once_read(
     nodes.assert_serves(4..16);
     nodes.start(0);
 
-    // Expiry seals segments during a snapshot too, so each node may have its own boundaries.
+    // Retention seals an expired active segment even while a node is copying a snapshot, so the
+    // segment boundaries may differ between nodes.
     let bases_up_to = |node, last| -> Vec<u64> {
         base_offsets(&nodes.data(node)).into_iter().filter(|base| *base <= last).collect()
     };
@@ -51,7 +52,8 @@ fn a_node_that_was_down_neither_expires_by_old_options_nor_revives_deleted_segme
     let mut nodes = form_cluster(&["--cluster-checkpoint", "100ms"]);
     nodes.send_all(0..10, LARGE);
     nodes.settle();
-    // The second checkpoint has begun after the sends were applied.
+    // Wait for two checkpoints, because only the second is certain to have begun after the sends
+    // were applied.
     for _ in 0..2 {
         nodes.await_checkpoint(1, || nodes.change(161, &store_body(&CONSUMER, 0)));
     }
@@ -65,8 +67,8 @@ fn a_node_that_was_down_neither_expires_by_old_options_nor_revives_deleted_segme
         until("a deleted segment", || base_offsets(&nodes.data(node)), |bases| bases[0] == 4);
     }
 
-    // Start the node on a port that no peer knows. By its own options, all of its messages have
-    // expired.
+    // Start node 1 in isolation, on a port that no peer knows. It still has the outdated expiry of
+    // 1 s, by which all of its messages have expired.
     let peer = nodes.peer(4);
     let alone = ["--cluster-listen", &peer, "--cluster-secret-file", "secret"];
     nodes.start_with(1, &[&alone[..], &["--retention-ignores-consumers", "true"]].concat());
@@ -74,8 +76,9 @@ fn a_node_that_was_down_neither_expires_by_old_options_nor_revives_deleted_segme
     for offset in 10..14 {
         nodes.await_checkpoint(nodes.leader(), || nodes.send_all(offset..offset + 1, 10));
     }
-    // The retention pass that seals the expired segment would also delete segments, and a stop
-    // waits for the pass to end.
+    // A new segment at offset 10 shows that a retention pass has sealed the expired one. If the
+    // node deleted segments on its own, it would do so in the same pass, and stopping the node
+    // waits for that pass to end.
     until("a pass of retention", || base_offsets(&nodes.data(1)), |bases| bases.contains(&10));
     nodes.stop(1);
     assert_eq!(base_offsets(&nodes.data(1))[0], 0);

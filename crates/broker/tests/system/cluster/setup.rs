@@ -63,8 +63,8 @@ fn a_wiped_node_must_be_replaced_and_a_survivor_can_start_a_new_cluster() {
     assert_eq!(nodes.consume(0).0[0], 0);
     nodes.kill(2);
 
-    // The survivor must still serve after this checkpoint interval, which is longer than a leader's
-    // lease.
+    // Use a checkpoint interval that is longer than the leadership lease. A send after the next
+    // checkpoint then shows that the sole remaining node keeps serving beyond its first lease.
     nodes.options = vec!["--cluster-checkpoint", "2s"];
     nodes.start(1);
     assert_eq!(nodes.command(1, &["force-init"]).unwrap().lines().count(), 3);

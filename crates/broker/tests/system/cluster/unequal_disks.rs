@@ -22,7 +22,8 @@ use crate::nodes::leader::{Refusal, store_body, try_send};
 use crate::nodes::segments::base_offsets;
 
 const DISK_MIB: usize = 64;
-/// A `SMALL` batch is also stored in the entry log. A `LARGE` one is stored only in its partition.
+/// A small batch is stored both in the Raft log and in its partition. A large one is stored only in
+/// its partition.
 const SMALL: usize = 60_000;
 const LARGE: usize = 500_000;
 
@@ -33,7 +34,8 @@ fn disk() -> Disk {
     (small_disk::ext4(dir.path(), DISK_MIB as u64), dir)
 }
 
-/// Fills `disk` until only `thousandths` of it are free. The broker's reserve is 125 thousandths.
+/// Fills `disk` until only `thousandths` of it are free. The broker tries to keep 125 thousandths
+/// free as a reserve.
 fn leave_free(disk: &Path, thousandths: u64) {
     let (space, filler) = (statvfs(disk).unwrap(), File::create(disk.join("taken")).unwrap());
     let bytes = (space.f_bavail - space.f_blocks * thousandths / 1000) * space.f_frsize;
@@ -86,15 +88,17 @@ fn a_majority_whose_disks_another_program_has_filled_commits_a_deletion() {
     nodes.settle();
     for (node, ((disk, _), _)) in (1..).zip(&disks) {
         let (filler, process) = (File::create(disk.join("taken")).unwrap(), nodes.process(node));
-        // Freeze the node while its disk is filled. ext4 retries a failed allocation, and would
-        // take the reserved space (ballast) that a running node frees.
+        // Freeze the node while its disk is filled. A running node would react by freeing its
+        // ballast, the space that it preallocates for a full disk. ext4 retries a failed
+        // allocation, so the filler would take that space too.
         process.signal(Signal::STOP);
         waitpid(Some(process.pid()), WaitOptions::UNTRACED).unwrap();
         fallocate(filler, FallocateFlags::empty(), 0, 1 << 30).expect_err("it fills the disk");
         process.signal(Signal::CONT);
         let free = || statvfs(disk).map(|space| space.f_bavail * space.f_frsize).unwrap();
         until("the space of the ballast", free, |bytes| *bytes > 1 << 20);
-        // Wait for this state, because a node whose checkpoint has hit the full disk pauses first.
+        // If a checkpoint has failed on the full disk, the node is paused for a while. Wait until
+        // it reports a nearly full disk instead.
         nodes.await_unready(node, "nearly full");
     }
     nodes.change(130, &named_id(STREAM));
@@ -154,9 +158,9 @@ fn free_space_is_monitored_on_every_volume_of_a_node() {
     }
 }
 
-/// Returns a cluster whose node 1 is full, so that only nodes 0 and 2 have the messages 1 to 20.
-/// Node 0 is killed without a checkpoint of them. The other nodes soon replace their entries with a
-/// checkpoint.
+/// Returns a cluster whose node 1 has a full disk, so that only nodes 0 and 2 have the messages 1
+/// to 20. Node 0 is killed before it has checkpointed them. Nodes 1 and 2 checkpoint every 100 ms,
+/// so they soon purge their Raft entries.
 fn cluster_with_full_follower(disk: &Path, len: usize) -> Nodes {
     let mut nodes = Nodes::new();
     symlink(disk, nodes.data(1)).unwrap();
@@ -179,7 +183,8 @@ fn cluster_with_full_follower(disk: &Path, len: usize) -> Nodes {
 fn losing_a_disk_while_another_is_full_loses_no_small_send() {
     let ((disk, _mounted), _dir) = &disk();
     let mut nodes = cluster_with_full_follower(disk, 100);
-    // The small batches fit into the reserve, so node 1 completes the majority.
+    // The small batches fit into the disk space that node 1 keeps in reserve, so it can catch up
+    // and form a majority with node 2.
     assert_eq!(nodes.consume(0), ((0..21).collect(), 0));
     nodes.await_checkpoint(1, || nodes.change(161, &store_body(&CONSUMER, 20)));
     nodes.kill(2);
@@ -223,10 +228,11 @@ fn set_checkpoint_interval(nodes: &mut Nodes, interval: &'static str) {
     nodes.start(0);
 }
 
-/// Waits until node 0 has replaced its current entries with a checkpoint.
+/// Waits until node 0 has checkpointed and purged the entries that its Raft log has now.
 fn await_purge(nodes: &Nodes) {
     nodes.settle();
-    // The first checkpoint may have begun earlier, and each one purges only up to its predecessor.
+    // Three checkpoints are needed: the first may have begun before this call, and each one purges
+    // only the entries that the previous checkpoint covers.
     (0..3).for_each(|_| nodes.await_checkpoint(0, || nodes.commit_entry()));
 }
 
@@ -235,7 +241,8 @@ fn await_purge(nodes: &Nodes) {
 fn cluster_with_lagging_follower(disks: &[Disk]) -> Nodes {
     let mut nodes = form_on_disks(disks, "1h");
     nodes.create(1, &options_block(&[("segment_size", "1MiB")]));
-    // The batch is written directly to the partition only if the partition already exists.
+    // Wait until every node has created the partition. Only then is a large batch written directly
+    // to the partition, bypassing the Raft log.
     nodes.settle();
     nodes.send_all(0..1, 8 * LARGE);
     nodes.settle();

@@ -1,5 +1,5 @@
-//! Selects cases and runs them concurrently. A case runs once for each remedy that is recommended
-//! for its first problem.
+//! Selects damage cases and runs them concurrently. If the broker recommends several remedies for
+//! the first problem that a case causes, the case runs once with each of them.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -40,7 +40,7 @@ struct Campaign {
 fn every_message_with_an_intact_copy_survives_damage_and_its_remedies() {
     let seed = setting("CORELOG_MATRIX_SEED").unwrap_or(1);
     let cases = select(&setting("CORELOG_MATRIX").unwrap_or("sample".to_owned()), seed);
-    // A case mostly waits for the broker's timers.
+    // Run many cases at once, because each spends most of its time waiting for the broker's timers.
     let jobs = setting("CORELOG_MATRIX_JOBS").unwrap_or(16).clamp(1, cases.len());
     println!("{} cases, seed {seed}", cases.len());
     let mut dir = scratch_dir();
@@ -96,8 +96,9 @@ fn select(selection: &str, seed: u64) -> Vec<Case> {
 impl Campaign {
     fn work(&self, root: PathBuf) {
         let node = Node::new(root);
-        // A broker in a copied directory deletes no objects, so every case reuses this directory's
-        // inode and origin file.
+        // A broker deletes no objects from the bucket if its data directory is a copy, which it
+        // detects by comparing the directory's inode with `tier-owner.origin`. So start a broker
+        // once to create that file, and reuse the file and the directory for every case.
         let broker = node.start(&[]).unwrap();
         broker.await_ready();
         broker.stop().unwrap();

@@ -31,11 +31,11 @@ pub(crate) enum Mode {
 enum Location {
     /// A path relative to the node's root directory.
     Node(&'static str),
-    /// A file in the directory of the `SUBJECT` partition.
+    /// A file in the local directory of `TARGET_PARTITION`.
     Partition(&'static str),
-    /// A file in the `SUBJECT` partition's directory in the bucket.
+    /// A file in the bucket directory of `TARGET_PARTITION`.
     Prefix(&'static str),
-    /// The `SUBJECT` partition's object with this first offset and extension.
+    /// The bucket object of `TARGET_PARTITION` with this first offset and extension.
     Object(u64, &'static str),
 }
 
@@ -96,7 +96,8 @@ fn faults() -> Vec<Fault> {
     each.collect()
 }
 
-/// The path of a target, relative to the node.
+/// The path of the file or directory that `DAMAGE_TARGETS` lists as `target`, relative to the
+/// node's root directory.
 pub(crate) fn path_of(target: &str, specimen: &Specimen) -> PathBuf {
     faults().iter().find(|fault| fault.target == target).unwrap().path(specimen)
 }
@@ -135,7 +136,8 @@ impl Fault {
             Truncated | Flipped => {
                 let mut rng = fastrand::Rng::with_seed(seed ^ xxh3(self.to_string().as_bytes()));
                 let file = files.0.get_mut(&path).unwrap();
-                // Most zeros are padding, where damage has no effect.
+                // Damage a non-zero byte, because most zeros are padding, where damage has no
+                // effect.
                 let used: Vec<_> =
                     (0..file.bytes.len()).filter(|at| file.bytes[*at] != 0).collect();
                 let Some(at) = rng.choice(used) else { return false };
@@ -158,17 +160,17 @@ impl Case {
         modes.map(|mode| Case { mode, faults: faults.to_vec() }).collect()
     }
 
-    /// The undamaged node in each mode.
+    /// The control cases: one without any fault for each broker mode.
     pub(crate) fn controls() -> Vec<Case> {
         Case::in_each_mode(&[])
     }
 
-    /// Each fault in each mode.
+    /// One case for each combination of a single fault and a broker mode.
     pub(crate) fn singles() -> Vec<Case> {
         faults().chunks(1).flat_map(Case::in_each_mode).collect()
     }
 
-    /// Each pair of faults with different targets, in one mode.
+    /// One case for each pair of faults with different targets, in a randomly chosen broker mode.
     pub(crate) fn pairs(rng: &mut fastrand::Rng) -> Vec<Case> {
         let (faults, mut cases) = (faults(), Vec::new());
         for (at, first) in faults.iter().enumerate() {

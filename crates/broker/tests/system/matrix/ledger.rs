@@ -8,7 +8,7 @@ use super::requests::Log;
 use super::snapshot::Snapshot;
 use crate::client::Client;
 
-/// Messages by log and offset.
+/// A set of messages, each identified by its partition and offset.
 pub(crate) type Messages = BTreeSet<(Log, u64)>;
 
 /// The last byte of every payload, and so of every batch.
@@ -22,7 +22,8 @@ pub(crate) struct Ledger(BTreeMap<(Log, u64), Vec<u8>>);
 pub(crate) struct ReadResult {
     /// Required messages that were not served.
     pub(crate) missing: Messages,
-    /// Lost messages whose poll fails, which keeps a consumer from reaching required ones.
+    /// Lost messages at which a poll fails, so that a consumer cannot reach the intact messages
+    /// after them.
     pub(crate) blocking: Messages,
 }
 
@@ -43,7 +44,8 @@ impl Ledger {
         Ok(offset)
     }
 
-    /// Reassigns the messages of log `from` to log `to`, in the ledger and in `required`.
+    /// Reassigns the messages of partition `from` to partition `to`, both in `self` and in
+    /// `required`.
     pub(crate) fn rename(&mut self, from: Log, to: Log, required: &mut Messages) {
         let renamed = |(log, offset)| (if log == from { to } else { log }, offset);
         self.0 = self.0.iter().map(|(message, batch)| (renamed(*message), batch.clone())).collect();

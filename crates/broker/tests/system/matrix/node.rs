@@ -20,7 +20,7 @@ const COMMON: &str = "--listen 127.0.0.1:0 --metrics 127.0.0.1:0 --shards 1 \
 
 #[derive(Clone)]
 pub(crate) struct Node {
-    /// The directory of the programs.
+    /// The directory that contains `corelog-broker` and `corelog-dump`.
     pub(crate) bin: PathBuf,
     /// The parent of the data directory and the bucket.
     pub(crate) root: PathBuf,
@@ -56,7 +56,6 @@ impl Node {
         self.root.with_extension("txt")
     }
 
-    /// Adds a line to the transcript.
     pub(crate) fn note(&self, line: &str) {
         let mut file = File::options().append(true).create(true).open(self.transcript()).unwrap();
         file.write_all(format!("# {line}\n").as_bytes()).unwrap();
@@ -75,7 +74,7 @@ impl Node {
         self.check_exit(&self.broker(&[flags]).run())
     }
 
-    /// Runs a command of the inspector. Returns its output if it fails.
+    /// Runs a `corelog-dump` command. Returns its output if it fails.
     pub(crate) fn dump(&self, args: &str, path: &Path) -> Result<(), String> {
         let launcher = Launcher::new(self.bin.join("corelog-dump")).flags(args).arg(path);
         self.check_exit(&self.with_transcript(launcher).run())
@@ -121,7 +120,8 @@ impl Broker {
     /// Checks that the broker is ready and owns its bucket.
     pub(crate) fn ready(&self) -> Result<(), String> {
         let http = self.process.http();
-        // Parsing every series would dominate the campaign's time.
+        // Search the metrics as text, because parsing all of them would dominate the test's run
+        // time.
         let is_current = || http.scrape().contains("\ncorelog_tier_catalog_current 1\n");
         match http.get("/ready") {
             (200, _) if is_current() => Ok(()),

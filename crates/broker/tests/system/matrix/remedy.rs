@@ -20,7 +20,7 @@ pub(crate) enum Remedy {
     SetPassword,
     /// Puts back a lost directory or journal.
     Remount,
-    /// The inspector's remedy for a damaged segment.
+    /// Repairs a damaged segment with `corelog-dump repair`.
     Repair,
 }
 

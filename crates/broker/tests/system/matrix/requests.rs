@@ -1,4 +1,5 @@
-//! Requests by numeric id, because a rebuilt catalog may have other names.
+//! Client requests that address streams and topics by numeric id, because their names may change
+//! when the catalog is rebuilt.
 
 use corelog_format::{BatchBuilder, HeaderValue, Message, OptionsBuilder, UnverifiedBatch};
 

@@ -1,9 +1,9 @@
-//! Builds the specimen that each case damages: a small healthy node, and snapshots of its earlier
-//! states.
+//! Builds the baseline that each case copies and damages: a small healthy node, and snapshots of
+//! its earlier states.
 //!
-//! The subject partition has five segments of three messages: two evicted, two published and still
-//! local, and the active one. With the journal, the broker is killed while its last message is only
-//! in the journal.
+//! The partition to be damaged has five segments of three messages: two evicted, two published and
+//! still local, and the active one. With the journal, the broker is killed while its last message
+//! is only in the journal.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -22,14 +22,15 @@ use crate::client::Client;
 
 /// The partition whose files are damaged.
 pub(crate) const SUBJECT: Log = (0, 0);
-/// A partition whose topic is deleted to show that the grace period has passed.
+/// A partition whose topic each trial deletes. The removal of its objects from the bucket shows
+/// that the `--tier-delete-after` delay has passed.
 pub(crate) const SPARE: Log = (1, 0);
 /// A partition whose topic is newer than the first snapshot.
 const LATE: Log = (2, 0);
 /// Enough partitions for a shard to use its journal.
 const JOURNAL_PARTITIONS: u32 = 10;
 
-/// The subject's consumer offset in the first snapshot, and at the end.
+/// The consumer offset that `TARGET_PARTITION` has in the first snapshot.
 pub(crate) const OLD_OFFSET: u64 = 1;
 pub(crate) const OFFSET: u64 = 4;
 
@@ -84,8 +85,9 @@ impl Specimen {
         let late: Vec<Log> = (0..late_partitions).map(|partition| (LATE.0, partition)).collect();
         // Poll first to create the directories, which would otherwise slow the sends down.
         late.iter().for_each(|log| assert!(client.poll(*log, 0).is_ok()));
-        // The journal counts active partitions per second of the wall clock, and is then used until
-        // the end of the next second.
+        // A shard uses its journal once enough partitions are written within the same wall-clock
+        // second, and keeps using it until the end of the next second. So repeat the sends until
+        // they all fall within one second.
         let second = || UNIX_EPOCH.elapsed().unwrap().as_secs();
         let send = || {
             let began = second();
@@ -95,7 +97,8 @@ impl Specimen {
         until("sent within one second of the clock", send, |passed| !has_journal || *passed == 0);
         it.append(&mut client, &[SUBJECT]);
         if has_journal {
-            // Until the journal's head covers a record, damage to it looks like a torn write.
+            // Wait until the journal's head records all records as synced. Recovery would treat
+            // damage to a later record as a torn write and not as corruption.
             until("no record beyond the head", || uncovered_records(node), |count| *count == 0);
             drop(broker);
         } else {
@@ -117,7 +120,8 @@ impl Specimen {
         Path::new("bucket").join(key).parent().unwrap().to_owned()
     }
 
-    /// The new ids of the logs that a take-over or a restore has put into a placeholder stream.
+    /// Maps the old ids of partitions to their new ones. If the bucket's catalog is damaged, `tier
+    /// take-over` and `tier restore` may put partitions into a newly created stream.
     pub(crate) fn moved_logs(&self, node: &Node) -> BTreeMap<Log, Log> {
         let before = incarnations(&self.files.0[Path::new("bucket/catalog")].bytes);
         let now = incarnations(&fs::read(node.bucket().join("catalog")).unwrap());
@@ -127,7 +131,7 @@ impl Specimen {
         moved.collect()
     }
 
-    /// Appends two messages to the subject, with a snapshot and a restart between them.
+    /// Appends two messages to `TARGET_PARTITION`, with a snapshot and a restart between them.
     fn begin_segment(&mut self, node: &Node) -> (Broker, Client) {
         stop(self.start_and_append(node).0);
         self.history.push(Snapshot::take(&node.root));
@@ -178,8 +182,8 @@ pub(crate) fn published_end(node: &Node, log: Log) -> Option<u64> {
     Some(RemoteManifest::decode(&manifest, incarnation).ok()?.end())
 }
 
-/// Runs the broker until each log is published up to its offset in `ends`. With [`EVICT`], also
-/// waits until the published segments are evicted.
+/// Runs the broker until each partition is published up to its offset in `ends`. With
+/// [`EVICT_ALL_FLAGS`], also waits until the published segments are evicted.
 pub(crate) fn publish(node: &Node, flags: &[&str], ends: &[(Log, u64)]) {
     let broker = node.start(flags).unwrap();
     for &(log, end) in ends {

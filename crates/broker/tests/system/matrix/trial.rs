@@ -1,5 +1,6 @@
-//! The checker: takes one damaged node through its remedies, the grace period, eviction and a restore.
-//! It panics at the first violation.
+//! Checks one damaged node. It applies the recommended remedies, waits for delayed deletions in the
+//! bucket, evicts all segments, and restores a new node from the bucket. It panics at the first
+//! check that fails.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -17,8 +18,8 @@ use super::specimen::{OFFSET, OLD_OFFSET, SPARE, SUBJECT, Specimen, published_en
 use crate::client::Client;
 
 const GRACE: &str = "--tier-delete-after 100ms";
-/// How long a broker runs before the remedy that it recommends is applied. This spans many grace
-/// periods.
+/// How long a damaged broker runs before the remedy that it recommends is applied. This is many
+/// times the `--tier-delete-after` delay, so that any wrong deletion of objects has time to happen.
 const REMEDY_DELAY: Duration = Duration::from_secs(2);
 const TIMEOUT: Duration = Duration::from_secs(25);
 const REMEDIES_MAX: usize = 8;
@@ -50,7 +51,6 @@ pub(crate) struct Trial<'a> {
 /// Why a node is not healthy.
 struct Problem {
     symptom: String,
-    /// The program's output.
     output: String,
     /// What the documentation advises for the symptom.
     documented: &'static [Remedy],
@@ -215,8 +215,8 @@ impl<'a> Trial<'a> {
             |remedy: &Remedy| self.applied_remedies.iter().filter(|it| *it == remedy).count();
         remedies.retain(|remedy| match remedy {
             Remedy::Remount => self.unmounted_path().is_some(),
-            // A loss may be accepted once per fault, for a journal or a directory, and once more
-            // for the messages that turn out to be lost with it.
+            // Accepting a loss may be needed once for each fault that destroys a journal or a
+            // directory, and once more for the messages that then turn out to be missing.
             Remedy::AcceptLoss => uses(remedy) <= self.case.faults.len(),
             Remedy::Restore => uses(remedy) == 0,
             _ => uses(remedy) < self.case.faults.len(),
@@ -241,8 +241,9 @@ impl<'a> Trial<'a> {
         let path = self.unmounted_path();
         let unmounted = path.as_deref().map(|path| (path, self.specimen.files.subtree(path)));
         remedy.apply(&mut self.node, unmounted)?;
-        // Only the damaged object could prove that the older local log has not diverged. Without
-        // it, the operator must choose which history to keep.
+        // If the local files were rolled back and an evicted segment's object is damaged, the
+        // broker cannot check that the local log matches the bucket's. The operator must then
+        // choose which of the two to keep.
         let must_choose = remedy == Remedy::KeepLocal
             && matches!(self.case.faults[..], [local, object]
                 if local.damage == Damage::Older && object.target == "bucket-evicted-log");
@@ -272,7 +273,7 @@ impl<'a> Trial<'a> {
             }
             _ => {}
         }
-        // Ids may change only if the bucket's catalog did not survive.
+        // These remedies may give partitions new ids, but only if the bucket's catalog was damaged.
         if matches!(remedy, Remedy::TakeOver | Remedy::KeepLocal | Remedy::Restore)
             && self.damage_to("bucket-catalog").is_some()
         {
@@ -295,7 +296,8 @@ impl<'a> Trial<'a> {
 
     fn must_heal_itself(&self) -> bool {
         let faults = &self.case.faults;
-        // The data directory contains the catalog and the owner record.
+        // Damage to the whole data directory includes the `catalog` and `owner` targets, which need
+        // an operator.
         let needs_operator = |target| target == "data" || NEEDS_OPERATOR.contains(&target);
         self.lost.is_empty() && faults.iter().all(|fault| !needs_operator(fault.target))
     }
@@ -364,7 +366,8 @@ impl<'a> Trial<'a> {
         let in_bucket = self.damage_to("bucket-catalog").is_none();
         let must_exist = match self.damage_to("users") {
             None => in_bucket || !self.applied_remedies.contains(&Remedy::Restore),
-            // An operator may have restored the older file on purpose.
+            // The broker keeps a valid older users file, because an operator may have restored it
+            // on purpose. The user, who was created later, may then be missing.
             Some(Damage::Older) => false,
             Some(_) => in_bucket,
         };
@@ -378,8 +381,9 @@ impl<'a> Trial<'a> {
             _ if !self.required.contains(&(SUBJECT, OFFSET)) => None,
             None if in_bucket || !self.applied_remedies.contains(&Remedy::Restore) => Some(OFFSET),
             Some(Damage::Lost) if in_bucket => Some(OFFSET),
-            // An older offset table, or its other slot, is indistinguishable from a consumer that
-            // has rewound.
+            // After a rollback of the offsets file, or damage to the newer of its two slots, the
+            // broker reads the old offset. It cannot tell that from a consumer that has rewound, so
+            // the old offset is allowed.
             Some(_) if in_bucket => Some(OLD_OFFSET),
             _ => None,
         };
@@ -419,8 +423,9 @@ impl<'a> Trial<'a> {
             });
         }
         eventually("not ready after a restart", || broker.ready());
-        // A restore cannot repair an object whose only intact copy is in the directory that it
-        // replaces.
+        // If a restore was chosen as the remedy, the only intact copy of a damaged object may be in
+        // the data directory that was given up. The bucket then cannot be repaired, so it is not
+        // verified.
         let uploaded = self.specimen.ledger.messages_in(&self.specimen.files.subtree("bucket"));
         let is_abandoned = self.applied_remedies.contains(&Remedy::Restore)
             && !self.set_aside.is_disjoint(&uploaded);
@@ -452,7 +457,8 @@ fn eventually(violation: &str, check: impl FnMut() -> Result<(), String>) {
     }
 }
 
-/// Waits until `REMEDY_DELAY` has passed since `since`, which gives a damaged node time to do harm.
+/// Waits until `DELAY_BEFORE_REMEDY` has passed since `since`, so that any wrong action of a
+/// damaged node, such as deleting objects, has time to happen.
 fn wait_for_side_effects(since: Instant) {
     std::thread::sleep(REMEDY_DELAY.saturating_sub(since.elapsed()));
 }
