@@ -70,8 +70,8 @@ enum Task {
 }
 
 impl Task {
-    /// Whether the exit code is a verdict on the whole input. Such a task continues even if the
-    /// reader of its output closes the pipe.
+    /// Whether the task continues even if the reader of its output closes the pipe. That is
+    /// necessary if its exit code reports the result of checking the whole input.
     fn needs_whole_input(&self) -> bool {
         match self {
             Task::Diff(_) | Task::Bucket(_) | Task::DecodeOne { .. } => true,

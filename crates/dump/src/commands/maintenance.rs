@@ -19,7 +19,7 @@ use crate::scan::records::{self, IncompleteBackup};
 use crate::session::Session;
 use crate::source::discover::{self, AcceptedInputs, Discovery, Partition};
 
-/// A resolved maintenance or self-describing command that is ready to run.
+/// A maintenance command, or one of `schema`, `completions` and `man`, that is ready to run.
 pub(crate) enum MaintenanceTask {
     Verify { found: Discovery, options: verify::VerifyOptions },
     Index { found: Discovery, options: repair::RepairOptions, rebuild: bool },
@@ -31,13 +31,14 @@ pub(crate) enum MaintenanceTask {
 }
 
 impl MaintenanceTask {
-    /// Resolves the arguments of `verify`.
     pub(crate) fn verify(args: VerifyArgs) -> MaintenanceTask {
         let VerifyArgs { paths, topics, json, level, jobs: requested_jobs } = args;
         let options =
             verify::VerifyOptions { json, level, jobs: jobs(requested_jobs), backlogs: true };
         if topics.selects_all() {
-            // The report on a data directory already lists its missing files.
+            // `topics.discover` also looks for missing files. That is needed only for directories
+            // other than data directories, because `verify` itself lists the files that a data
+            // directory lacks.
             let found = match paths.iter().any(|it| it.is_dir() && !discover::is_data_dir(it)) {
                 true => topics.discover(&paths, AcceptedInputs::AnySegments),
                 false => discover::discover(&paths),
@@ -77,7 +78,6 @@ impl MaintenanceTask {
         }
     }
 
-    /// Resolves the arguments of `repair`.
     pub(crate) fn repair(args: &RepairArgs) -> MaintenanceTask {
         let options = repair::RepairOptions {
             apply: args.apply,

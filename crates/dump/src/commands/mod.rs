@@ -2,7 +2,7 @@
 //!
 //! `args` defines the top-level command line and `select_args` the shared selection flags. `job`
 //! and `maintenance` resolve parsed arguments and dispatch them. The `index` commands are in
-//! `repair`. `options` records what each option applies to.
+//! `repair`. `option_rules` records what each option applies to.
 
 pub(crate) mod about;
 pub(crate) mod args;

@@ -1,8 +1,9 @@
 //! The table of what each option applies to, and the checks that follow from it.
 //!
-//! A test fails for an option that the table lacks. A new combination that makes no sense should be
-//! refused with clap's `conflicts_with` or `requires`. A combination that a release has already
-//! accepted gets a rule here instead, and causes a warning.
+//! Every option must be in the table, which a test checks. A new combination of options that makes
+//! no sense should be refused with clap's `conflicts_with` or `requires`. If a released version
+//! accepts the combination, refusing it would break compatibility, so it gets an `IgnoredIf` rule
+//! here, which causes a warning.
 
 use std::path::PathBuf;
 

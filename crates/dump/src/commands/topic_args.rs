@@ -54,8 +54,9 @@ impl TopicArgs {
             }
         }
         let roots: Vec<PathBuf> = paths.iter().flat_map(|path| path.canonicalize()).collect();
-        // Also read the catalog of a data directory above a named path, because the named stream or
-        // topic may have lost all of its partitions.
+        // If a path is a stream or topic directory, also read the catalog of the data directory
+        // that contains it. So far catalogs were located through partitions, and all partition
+        // directories under the path may be missing.
         let enclosing_data_dirs: Vec<&Path> =
             roots.iter().filter_map(|root| enclosing_data_dir(root)).collect();
         for data_dir in &enclosing_data_dirs {
@@ -275,8 +276,8 @@ fn partition_dir(Partition { dir, .. }: &Partition) -> &Path {
     dir.parent().filter(|_| dir.ends_with(discover::QUARANTINE)).unwrap_or(dir)
 }
 
-/// Returns the data directory that contains `dir`, if `dir` is its `streams` directory or lies
-/// between that and a `partitions` directory, inclusive.
+/// Returns the data directory that contains `dir`, if `dir` is one of the five directories along
+/// the path `streams/ID/topics/ID/partitions`.
 fn enclosing_data_dir(dir: &Path) -> Option<&Path> {
     let data_dir = dir.ancestors().take(5).find(|it| it.ends_with("streams"))?.parent()?;
     (dir.is_dir() && data_dir.join(CATALOG_FILE).exists()).then_some(data_dir)

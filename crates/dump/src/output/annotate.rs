@@ -1,5 +1,5 @@
-//! Splits the bytes of a batch, valid or damaged, into consecutive named pieces. Every byte belongs
-//! to exactly one piece, and an invalid piece carries its error. Names and positions come from the
+//! Splits the bytes of a batch, valid or damaged, into consecutive named spans. Every byte belongs
+//! to exactly one span, and an invalid span carries its error. Names and positions come from the
 //! field tables in corelog-format's `layout`.
 
 use std::ops::Range;
@@ -14,10 +14,9 @@ use crate::output::time::Utc;
 /// The length of the shortest batch: a header, and the frame of an empty message.
 pub(crate) const BATCH_BYTES_MIN: usize = batch_header::LEN + frame_header::LEN;
 
-/// The structure that a piece belongs to.
+/// The structure that an [`AnnotatedSpan`] belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Part {
-    /// The batch's header.
     Batch,
     /// The frame with this index.
     Frame(u32),
@@ -34,7 +33,6 @@ pub(crate) struct Piece {
     pub(crate) at: usize,
     /// Number of bytes.
     pub(crate) len: usize,
-    /// The structure that the bytes belong to.
     pub(crate) part: Part,
     /// The name of the field.
     pub(crate) name: &'static str,
@@ -46,7 +44,6 @@ pub(crate) struct Piece {
     pub(crate) error: Option<String>,
 }
 
-/// A callback that receives each piece.
 pub(crate) type OnPiece<'f> = dyn FnMut(Piece) + 'f;
 
 /// Annotates the batch at the start of `bytes`. All of `bytes` is covered, regardless of the length
@@ -149,9 +146,9 @@ impl FrameRanges {
     }
 }
 
-/// Annotates reserved header bytes that are not all zero. Newer producers store a producer section
-/// there. If its flag is set, its fields are named, and the bytes between them become separate
-/// pieces.
+/// Annotates reserved header bytes that are not all zero. Newer producers store additional fields
+/// there (`producer_section`). If that section's flag is set, its fields are named, and the bytes
+/// between them become separate spans.
 fn annotate_reserved(header: &[u8], on: &mut OnPiece<'_>) {
     let field = batch_header::RESERVED;
     let has_producer_section = read_number(header, &producer_section::FLAG) != 0;
@@ -266,7 +263,7 @@ pub(crate) fn annotate_records(bytes: &[u8], fields: &[Field], len: usize, on: &
     }
 }
 
-/// Creates the piece for a field of a fixed-size record that starts at byte `base`.
+/// Creates the span for a field of a fixed-size record that starts at byte `base`.
 fn field_piece(
     record: &[u8],
     base: usize,
@@ -334,7 +331,7 @@ mod tests {
         pieces
     }
 
-    /// Annotates `bytes`, and asserts that the pieces cover every byte exactly once and in order.
+    /// Annotates `bytes`, and asserts that the spans cover every byte exactly once and in order.
     fn checked_pieces(bytes: &[u8]) -> Vec<Piece> {
         let pieces = pieces(bytes);
         let end = pieces.iter().fold(0, |at, piece| {

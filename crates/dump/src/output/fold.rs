@@ -5,7 +5,8 @@ use std::fmt::{self, Display};
 /// The width that tables and reports are laid out for.
 pub(crate) const COLUMNS: usize = 120;
 
-/// The width of the column of verdicts, and the indentation of the lines below a verdict.
+/// The indentation of continuation lines. It equals the width of a report's first column, which
+/// holds a verdict such as `clean` or `corrupt`.
 const INDENT: usize = 10;
 
 /// Prints as `subject: details`. If that is too wide, the details go on indented lines of their own.

@@ -19,9 +19,13 @@ const DATA_DIR_FILES: [&str; 4] =
     ["catalog.redb", OWNER_FILE, INCOMPLETE_BACKUP_FILE, INCOMPLETE_RESTORE_FILE];
 
 /// Checks an output path against the protected directories: inputs, partitions and data
-/// directories. Fails if the new file would be in one and have a name that an engine uses. Any
-/// other name there causes a warning. If `output` is itself a directory, the new file gets a
-/// segment's name. [`super::target::create`] protects existing files.
+/// directories.
+///
+/// Fails if the new file would be in a protected directory and have a name that an engine uses.
+/// Returns a warning if it would be in such a directory under any other name. If `output` is a
+/// directory, the file created in it is named like a segment, which is a name that an engine uses.
+/// An existing file passes this check, because [`super::destination::create`] refuses to overwrite
+/// it.
 pub(crate) fn check_output(output: &Path, inputs: &[PathBuf]) -> Result<Option<String>, Failure> {
     let (dir, is_reserved_name) = match fs::metadata(output) {
         _ if is_stdout(output) => return Ok(None),
@@ -81,8 +85,9 @@ fn protected_location(dir: &Path, is_reserved_name: bool, inputs: &[PathBuf]) ->
     if let Some(dir) = enclosing.iter().find(|dir| is_partition(dir)) {
         return described("partition", dir);
     }
-    // Without a catalog, `streams` may be a copy inside a directory that has other uses. Then only
-    // that directory itself and `streams` are protected, not its other subdirectories.
+    // A directory that has `streams` but no marker file such as a catalog may be a general-purpose
+    // directory into which `streams` was copied. Then only that directory itself and `streams` are
+    // protected, not its other subdirectories.
     let is_data_dir = |dir: &&PathBuf| {
         DATA_DIR_FILES.iter().any(|name| dir.join(name).exists())
             || (**dir == real || enclosing.contains(&dir.join("streams"))) && has_streams(dir)
@@ -147,7 +152,8 @@ fn find_same_file(input: &Path, file: &Metadata) -> Option<PathBuf> {
     if is_same_file(if is_stdin(input) { Path::new("/proc/self/fd/0") } else { input }, file) {
         return Some(input.to_owned());
     }
-    // Search only if the file has several hard links. Otherwise its own path identifies it.
+    // Search below `input` only if `file` has several hard links. With a single link it has only
+    // one path, which the caller checks.
     let mut dirs = if file.nlink() > 1 { vec![input.to_owned()] } else { Vec::new() };
     let mut visited = std::collections::HashSet::new();
     while let Some(dir) = dirs.pop() {
@@ -164,7 +170,6 @@ fn find_same_file(input: &Path, file: &Metadata) -> Option<PathBuf> {
     None
 }
 
-/// Whether the name is that of a segment or its index.
 fn has_log_name(path: &Path) -> bool {
     path.file_name().and_then(|name| parse_file_name(name.to_str()?)).is_some()
 }

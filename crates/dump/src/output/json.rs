@@ -114,7 +114,7 @@ impl Serialize for Hex<'_> {
 }
 
 /// Serialises a float as a JSON number if it is finite, and otherwise as `"NaN"`, `"Infinity"` or
-/// `"-Infinity"`. Widening an `f32` is lossless, so both widths print their exact value.
+/// `"-Infinity"`. It also serves for `f32` values, which convert to `f64` without loss.
 pub(crate) struct Float(pub(crate) f64);
 
 impl Serialize for Float {

@@ -17,7 +17,6 @@ use crate::output::render::{self, BatchFields, HumanHeaders};
 use crate::output::style::{Colour, Style};
 use crate::output::time::Utc;
 
-/// The schema version of the JSON lines.
 const SCHEMA: u64 = 1;
 
 /// The format and the context of an output line.

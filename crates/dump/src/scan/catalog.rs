@@ -1,4 +1,5 @@
-//! Reads and checks `catalog.redb` on a copy in memory, because opening it may write.
+//! Reads and checks an in-memory copy of `catalog.redb`, because redb may write to a file that it
+//! opens.
 
 use std::error::Error;
 use std::ops::RangeInclusive;
@@ -54,16 +55,17 @@ pub(crate) fn partition_directory(key: u64) -> String {
     format!("streams/{stream}/topics/{topic}/partitions/{partition}")
 }
 
-/// Reads the catalog at `path`, or describes what is wrong with it. If `is_live`, a copy may be
-/// inconsistent, so only the signature is checked and an empty `Catalog` is returned.
+/// Reads the catalog at `path`, or describes what is wrong with it. `is_live` means that a running
+/// engine may be writing the file, so the bytes that are read may be inconsistent. Then only the
+/// magic bytes are checked, and an empty `Catalog` is returned.
 pub(crate) fn read(path: &Path, is_live: bool) -> Result<Catalog, String> {
     let bytes = read_bytes(path)?;
     if is_live { Ok(Catalog::default()) } else { query(bytes, read_catalog_tables) }
 }
 
-/// Reads a consistent copy of a catalog that may be in use, by repeating the read until two copies
-/// are equal. No engine wrote in between, so the copy is what a crash would leave, and it opens at
-/// its last commit.
+/// Reads a consistent copy of a catalog that may be in use, by repeating the read until two
+/// consecutive copies are equal. Equal copies show that nothing was written during the read. The
+/// copy is then a state that a crash could leave, which redb recovers to its last commit.
 pub(super) fn stable_copy(path: &Path) -> Result<Vec<u8>, String> {
     let mut bytes = read_bytes(path)?;
     for _ in 1..READS_MAX {

@@ -25,9 +25,10 @@ struct GapEdge {
     time: Option<u64>,
 }
 
-/// Detects missing offsets during one pass over a partition. Create it before opening the segments.
-/// The durable mark only advances, so the segments then reach at least to the mark that was read
-/// here.
+/// Detects missing offsets during one pass over a partition.
+///
+/// Create it before opening the segments, because it reads the durable mark and expects the
+/// segments to reach it. A mark that was read later could be beyond the data that the pass sees.
 pub(crate) struct Coverage {
     dir: PathBuf,
     incarnation: Option<u64>,
@@ -71,8 +72,9 @@ impl Coverage {
             let time = mark.last_timestamp.checked_add(1).filter(|_| ordered_from <= start);
             end = GapEdge { offset: mark.next_offset, time };
         }
-        // Individually named files are a deliberate subset, unless they are all the partition's
-        // segments, as with `*.log`.
+        // If the user passed individual segment files, gaps between them are intended and are not
+        // reported. The exception is when the files are all of the partition's segments, as with
+        // `*.log`.
         let bases = |of: &Partition| Vec::from_iter(of.segments.iter().map(|it| it.named_offset));
         let is_whole = partition.is_whole_dir
             || manifest.is_some()
@@ -99,9 +101,10 @@ impl Coverage {
         }
     }
 
-    /// Declares, before the pass, that the partition had at least `offsets` when the command began. If
-    /// they or later ones are deleted before they are read, the output is incomplete. Without this call,
-    /// deleted offsets are ignored, which suits a command that describes the files that are left.
+    /// Declares that the partition had at least `offsets` when the command began. Call it before
+    /// reading. These or later offsets are then reported as gaps if they are deleted before they
+    /// are read. Without this call, deleted offsets are ignored, which suits a command such as `ls`
+    /// that only describes the existing files.
     pub(crate) fn expect_offsets(&mut self, offsets: Range<u64>) {
         self.expected_from = offsets.start;
         self.trimmed_offsets.end = self.trimmed_offsets.end.min(offsets.start);
@@ -112,7 +115,9 @@ impl Coverage {
         }
     }
 
-    /// Records that the last listed segment was deleted. It may have reached beyond the durable mark.
+    /// Records that the last listed segment was deleted before it was read. It may have held
+    /// offsets beyond the durable mark, so the expected end of the log is raised, or reported as
+    /// unknown.
     pub(crate) fn record_last_segment_deleted(
         &mut self,
         session: &mut Session,

@@ -1,9 +1,10 @@
 //! Steps through the selected batches of a partition, so that several partitions can be read side
 //! by side.
 //!
-//! A cursor holds no file open. It lists a number of batches in one pass, and resumes by offset.
-//! The offsets in an export are unordered, so each pass reads the whole export, and resumes by sort
-//! key.
+//! A cursor holds no file open. It buffers the locations of a number of batches, and refills that
+//! buffer by reading on from the next offset. In an export (a file written by `extract`) the
+//! offsets are unordered, so each refill reads the whole file and keeps the batches that come next
+//! in sort order.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -21,7 +22,7 @@ use crate::source::discover::{Partition, Segment};
 
 /// The maximum number of entries that all cursors hold together, at about 100 bytes each.
 const ENTRIES_MAX: usize = 1 << 19;
-/// The factor by which the number of batches that a pass lists grows with each pass.
+/// Each refill of a cursor buffers this many times as many batches as the previous one.
 const PASS_GROWTH_FACTOR: usize = 16;
 
 /// A verified batch and where it is stored.
@@ -43,12 +44,12 @@ pub(crate) struct Cursor<'a> {
     partition: &'a Partition,
     selection: &'a Selection,
     order: Order,
-    /// The selected offsets that no pass has covered yet.
+    /// The selected offsets that no refill has read yet.
     remaining: Range<u64>,
     entries: VecDeque<BatchEntry>,
     pass_len: usize,
     pass_len_max: usize,
-    /// In an export, the sort key of the last entry that was listed.
+    /// In a file written by `extract`, the sort key of the last entry that was buffered.
     last_sort_key: Option<(u64, u64)>,
 }
 
@@ -74,7 +75,7 @@ impl<'a> Cursor<'a> {
 
     pub(crate) fn next(&mut self, session: &mut Session) -> Result<Option<BatchEntry>, Failure> {
         if self.entries.is_empty() && !self.remaining.is_empty() {
-            // Passes overlap, so they may meet the same damage.
+            // Successive refills may read the same bytes, so avoid reporting the same damage twice.
             session.suppress_repeats();
             match &self.partition.segments[..] {
                 [file] if file.is_export => self.fill_from_export(session, file)?,

@@ -32,11 +32,13 @@ impl DurableState {
         DurableState { manifest: None }
     }
 
-    /// Reads `{dir}/manifest`. Read it before the segments: the mark only moves forward, so a live
-    /// partition's files are never shorter than a mark that was read first.
+    /// Reads `{dir}/manifest`. Call this before reading the segments. Otherwise a running engine
+    /// could advance the durable mark past the data that was read, and the segments would seem
+    /// truncated.
     pub(crate) fn read(dir: &Path) -> Result<(DurableState, Option<ManifestProblem>), Failure> {
         let none = DurableState::unknown();
-        // Never mapped: an engine rewrites the slots in place.
+        // The default options do not use mmap, which matters because an engine rewrites the
+        // manifest in place.
         let access = AccessOptions::default();
         let mut source = match Source::open(&dir.join("manifest"), SymlinkPolicy::Refuse, access) {
             Ok(source) => source,
@@ -67,8 +69,8 @@ impl DurableState {
         }
     }
 
-    /// Returns the file position from which `segment` is known to have been written by an engine,
-    /// not adopted from the reference server. `u64::MAX` if there is no such position.
+    /// Returns the file position from which `segment` is known to have been written by a Corelog
+    /// engine, and not imported from an Iggy server. `u64::MAX` if there is no such position.
     pub(crate) fn engine_written_from(&self, segment: &Segment) -> u64 {
         match self.compare_with_mark(segment) {
             Some((Ordering::Greater, _)) => 0,
@@ -77,8 +79,9 @@ impl DurableState {
         }
     }
 
-    /// Whether an engine assigned the timestamp of every batch in `segment`, so that the timestamps
-    /// increase. Those of the reference server (Iggy) may go backwards. False without a manifest.
+    /// Whether a Corelog engine assigned the timestamp of every batch in `segment`, so that the
+    /// timestamps increase. Timestamps in data imported from Iggy may go backwards. False without a
+    /// manifest.
     pub(crate) fn has_increasing_timestamps(&self, segment: &Segment) -> bool {
         let adopted_end = self.manifest.as_ref().map(|manifest| manifest.adopted_end);
         adopted_end.is_some_and(|end| segment.named_offset.is_some_and(|first| first >= end))
@@ -128,7 +131,7 @@ pub(crate) fn segment_facts(
 }
 
 /// Reads the partition's manifest and reports any problem with it. A missing manifest is not an
-/// error, because the reference server writes none.
+/// error, because an Iggy server writes none.
 pub(crate) fn load(session: &mut Session, dir: &Path) -> Result<DurableState, Failure> {
     let path = dir.join("manifest");
     match DurableState::read(dir) {

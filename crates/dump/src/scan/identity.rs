@@ -35,7 +35,6 @@ struct PartitionIdentity {
 pub(super) struct Identities {
     /// The first incarnation that the catalog issued. Copies of a catalog share this value.
     first_incarnation: u64,
-    /// The partitions, by key.
     partitions: BTreeMap<u64, PartitionIdentity>,
     /// The keys and incarnations of deleted or purged partitions whose files may remain.
     tombstones: BTreeSet<(u64, u64)>,
@@ -80,9 +79,12 @@ impl Identities {
         self.tombstones.contains(&(key, incarnation))
     }
 
-    /// Explains why the partition with `key` has two different `incarnations`, one in each catalog.
-    /// Returns `None` unless each catalog lists its own incarnation and both describe the same data
-    /// directory: a misplaced directory or another broker's backup is a real difference.
+    /// Explains why the partition with `key` has `incarnations[0]` on this catalog's side and
+    /// `incarnations[1]` on the side of `other`.
+    ///
+    /// Returns `None` if a catalog lists a different incarnation (the partition directory is
+    /// misplaced), or if the catalogs do not stem from the same data directory (one is another
+    /// broker's). The logs must then be compared as usual.
     pub(super) fn replacement(
         &self,
         other: &Identities,

@@ -1,5 +1,5 @@
-//! Checks a segment's index against its batches. An index is only a hint, so its state never
-//! decides a verdict.
+//! Checks a segment's index against its batches. An index is only a hint, so a faulty one never
+//! makes its segment count as torn or corrupt.
 
 use std::path::{Path, PathBuf};
 
@@ -69,7 +69,10 @@ impl IndexState {
 ///
 /// The engine keeps the active segment's index in memory, stores it from time to time and completes
 /// it at startup. The file is final only once the durable mark has moved to a later segment, so
-/// `durable` must have been read before the index. Retention deletes an index before its log.
+/// `durable` must have been read before the index.
+///
+/// A missing index is also normal for a segment before the start of the log, because retention
+/// deletes the index file before the log file.
 pub(crate) fn may_be_unfinished(segment: &Segment, durable: &DurableState) -> bool {
     let Some((base, mark)) = segment.named_offset.zip(durable.mark()) else { return false };
     let start_now = || DurableState::read(segment.path.parent()?).ok()?.0.first_retained();
@@ -95,8 +98,9 @@ pub(crate) struct IndexCheck<'a> {
 }
 
 impl<'a> IndexCheck<'a> {
-    /// Opens the index of `segment`. An absent or unreadable file is a state, not an error. Call
-    /// this before opening the log, so that a growing index does not appear to be ahead of it.
+    /// Opens the index of `segment`. An absent or unreadable file is not an error, but is recorded
+    /// in the [`IndexState`]. Call this before opening the log, so that a growing index does not
+    /// appear to be ahead of it.
     pub(crate) fn open(
         segment: &'a Segment,
         durable: &'a DurableState,
@@ -192,7 +196,8 @@ impl<'a> IndexCheck<'a> {
             IndexState::Missing if self.batches == 0 || is_expected() => {
                 IndexState::Pending { has_file: false }
             }
-            // If the log has lost durable batches, the index stays stale instead of pending.
+            // A stale index counts as normal (pending) only if the log still has all its durable
+            // bytes.
             IndexState::Stale if end >= self.durable.durable_len(self.segment) && is_expected() => {
                 IndexState::Pending { has_file: true }
             }

@@ -2,9 +2,9 @@
 //!
 //! `walk` verifies the batches of one segment and uses `resync` to continue after damage; `seek`
 //! and `reverse` choose where to start and in which direction; `visit` applies a selection
-//! (`select`) across segments, while `coverage` reports missing offsets; `cursor` and `newest` read
-//! partitions side by side. The other modules read indexes, the manifest, consumer offsets,
-//! journals and the catalog.
+//! (`select`) across segments, while `gap_detection` reports missing offsets; `cursor` and
+//! `merge_newest_first` read partitions side by side. The other modules read indexes, the manifest,
+//! consumer offsets, journals and the catalog.
 
 pub(crate) mod catalog;
 pub(crate) mod coverage;

@@ -57,7 +57,8 @@ pub(crate) fn newest_first(
             Err(failure) if file.is_export || retried == Some((log, entry.offsets())) => {
                 session.fail_segment(file, failure)?
             }
-            // An engine may have moved the batch out of the journal, or deleted its segment.
+            // An engine may have moved the batch out of the journal, or deleted its segment. Look
+            // the batch up once more before reporting a failure.
             Err(_) => {
                 (files, retried) = (OpenFiles::default(), Some((log, entry.offsets())));
                 cursors[log].restart_before(entry.offsets().end);

@@ -1,5 +1,6 @@
 //! Reads the files other than segments: a partition's manifest and consumer offsets, and the data
-//! directory's own files. The state of each slot of a record is reported separately.
+//! directory's own files. For a file that stores its record in two slots, the state of each slot is
+//! reported separately.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read};
@@ -18,7 +19,7 @@ use crate::source::live::{self, FlockStatus};
 
 /// The maximum length of an offset table: two slots of 16 MiB.
 const TABLE_BYTES_MAX: u64 = 32 << 20;
-/// The maximum number of the reference server's offset files that are read from one directory.
+/// The maximum number of Iggy's consumer offset files that are read from one directory.
 const OFFSET_FILES_MAX: usize = 100_000;
 
 /// The state of one slot of a record.
@@ -161,8 +162,8 @@ pub(crate) fn read_offset_table(dir: &Path) -> StoredRecord<OffsetTable> {
     StoredRecord::read(&path, TABLE_BYTES_MAX, |len| len / 2, pick, |table| table.sequence)
 }
 
-/// A summary of the reference server's offset files in a partition: the number of readable files,
-/// their highest offset, and the problems with the other files.
+/// A summary of the consumer offset files that an Iggy server has written in a partition: the
+/// number of readable files, their highest offset, and the problems with the other files.
 #[derive(Debug, Default)]
 pub(crate) struct ReferenceOffsets {
     pub(crate) files: u64,
@@ -324,8 +325,8 @@ pub(crate) fn read_data_dir_files(path: &Path) -> Option<DataDirFiles> {
         || !matches!(clock, StoredRecord::Missing);
     let incomplete = IncompleteBackup::at(path);
     (has_engine_files || incomplete.is_some()).then(|| {
-        // A backup or restore writes its catalog last, so a missing catalog is not reported
-        // separately.
+        // A backup or restore writes its catalog last. While it is incomplete, a missing catalog is
+        // therefore expected, and is not reported as damage.
         let listed = match incomplete.is_some() || is_restoring {
             true => Ok(Catalog::default()),
             false => catalog::read(&path.join("catalog.redb"), lock == LockFileState::Held),

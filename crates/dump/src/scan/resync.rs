@@ -55,12 +55,16 @@ impl ResyncBudget {
 ///    continue the damaged one or have the expected offset.
 /// 3. The end of the damaged batch's frames. Each frame must have a valid checksum or be consistent
 ///    with a valid batch header.
-/// 4. Every later byte. A candidate before the ends from steps 2 and 3 is part of the damaged
-///    batch, unless consecutive batches lead from it past those ends, which means that bytes are
-///    missing. A candidate in the payload of an intact frame is skipped. A candidate that is too
-///    close to a batch boundary to be in a payload is accepted. Any other is accepted if its offset
-///    matches the number of skipped bytes, or if consecutive batches lead from it to the end of the
-///    file. Otherwise it is used only if no better one follows.
+/// 4. Every later byte.
+///
+/// A valid batch that step 4 finds is skipped if it starts the payload of an intact frame. It is
+/// also skipped if it is before the ends from steps 2 and 3, and so inside the damaged batch,
+/// unless consecutive batches lead from it past those ends, which shows that the damaged batch has
+/// lost bytes.
+///
+/// Any other valid batch is accepted if it is too close to a batch boundary to be in a payload, if
+/// its offset is consistent with the number of skipped bytes, or if consecutive batches lead from
+/// it to the end of the file. Otherwise it is used only if no better candidate follows.
 pub(crate) fn find_next_batch(
     source: &mut Source,
     mut from: u64,
@@ -99,8 +103,8 @@ pub(crate) fn find_next_batch(
     if frames_end > from && verified_successor(source, frames_end, anchor, miss_budget)?.is_some() {
         return Ok(ResyncResult::FoundAt(frames_end));
     }
-    // A stated length that passes the end of the file is ignored, which leaves only the end of the
-    // frames.
+    // Ignore the length in the header if it reaches past the end of the file. The extent of the
+    // damaged batch is then known only from `frames_end`.
     let stated_end = header.map(|header| from + header.batch_length);
     let next_batch_at = stated_end.filter(|end| *end <= source.len()).unwrap_or(from);
     let damaged = DamagedBatch { from, known_end: frames_end.max(next_batch_at), next_batch_at };
@@ -113,7 +117,7 @@ struct DamagedBatch {
     from: u64,
     /// All bytes before this position belong to the damaged batch.
     known_end: u64,
-    /// The start of the next batch according to the damaged batch's header, or `from` if that is
+    /// The end of the damaged batch according to its header, or `start_position` if that is
     /// unknown.
     next_batch_at: u64,
 }
@@ -154,8 +158,9 @@ fn search_bytewise(
         }
         if let Some(first) = first_ambiguous {
             budget.ambiguous_candidates.charge(at - begun);
-            // Past the maximum batch length, any enclosing batch has ended, so no better candidate
-            // will follow.
+            // An ambiguous candidate may be embedded in the damaged batch's payload. After
+            // `BATCH_BYTES_MAX` bytes that batch must have ended, so stop looking for a better
+            // candidate.
             if budget.ambiguous_candidates.is_used_up() || at - from > BATCH_BYTES_MAX {
                 return Ok(ResyncResult::FoundAt(first));
             }
@@ -166,7 +171,7 @@ fn search_bytewise(
     }
 }
 
-/// A batch at `at` that verifies and comes after a damaged batch.
+/// A batch that verifies and comes after a damaged batch.
 struct Candidate {
     damaged: DamagedBatch,
     at: u64,
@@ -175,14 +180,14 @@ struct Candidate {
 
 /// Whether a batch found after damage belongs to the log or is embedded in a payload.
 enum CandidateKind {
-    /// The batch belongs to the log: its offset matches the skipped bytes, consecutive batches lead
-    /// from it to the end of the file or out of the damaged batch, or no payload can begin at its
-    /// position.
+    /// The batch belongs to the log, for one of these reasons: its offset is consistent with the
+    /// number of skipped bytes; consecutive batches lead from it to the end of the file, or past
+    /// the end of the damaged batch; or it is too close to a batch boundary to be inside a payload.
     LogBatch,
-    /// The batch is inside a payload, as is everything up to `end`.
+    /// The batch is inside a payload, as is everything up to `end_position`.
     Embedded { end: u64 },
     /// The batch may belong to the log or be inside a payload. The consecutive batches that start
-    /// with it end at `end`.
+    /// with it end at `end_position`.
     Ambiguous { end: u64 },
 }
 
@@ -326,12 +331,13 @@ fn header_at(
     Ok(header.filter(|header| anchor.is_none_or(|a| a.partition_id == header.partition_id)))
 }
 
-/// Whether a batch with this header may come after the anchor.
+/// Whether a batch with this header may come after the last intact batch, which `anchor` describes.
 fn may_follow_anchor(header: &BatchHeader, anchor: Option<Anchor>) -> bool {
     anchor.is_none_or(|anchor| anchor.precedes(header))
 }
 
-/// Returns the header of the batch at `at`, if the batch verifies and may follow the anchor.
+/// Returns the header of the batch at `at`, if the batch verifies and may follow the last intact
+/// batch, which `anchor` describes.
 fn verified_successor(
     source: &mut Source,
     at: u64,
@@ -368,10 +374,12 @@ fn verified_batch(
     let window = source.window(at, header.batch_length)?;
     let checked_bytes = match Scan::new(at, len, 0, expect).next(window) {
         Step::Batch { .. } => return Ok(Some(header)),
-        // The walk resumes at this batch and reports the newer format.
+        // Accept a batch in a newer format, so that the caller resumes at it and reports that
+        // format.
         Step::Torn { why, .. } if why.is_newer_format() => return Ok(Some(header)),
-        // Errors other than a checksum mismatch are charged up to their position. A mismatch costs
-        // the whole batch, because the number of bytes hashed is not known here.
+        // Charge the budget for the bytes that were examined, which end at the error's position.
+        // For a checksum mismatch, charge the whole batch, because the number of bytes hashed is
+        // not known here.
         Step::Torn { why, .. } if !matches!(why.kind, FormatErrorKind::Checksum { .. }) => {
             why.at.saturating_sub(at)
         }

@@ -13,8 +13,8 @@ use crate::scan::seek::Index;
 use crate::scan::walk::{BatchBoundary, Flow, SegmentFacts, WalkEvent, walk_from};
 use crate::source::Source;
 
-/// The maximum number of batch boundaries recorded per range. Two levels of 65,536 cover more
-/// batches than fit in a tebibyte.
+/// The maximum number of batch boundaries recorded per range. A range with more batches is
+/// subdivided recursively. Two levels cover 65,536 * 65,536 batches, more than fit in a tebibyte.
 const BOUNDARIES_MAX: usize = 1 << 16;
 
 /// The minimum and maximum number of bytes that one pass covers when an index is used. The range

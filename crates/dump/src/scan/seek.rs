@@ -1,11 +1,12 @@
 //! Uses a segment's index to find where to start reading, and checks the result against the log.
 //!
 //! An index is only a hint and may be wrong. A payload may contain whole batches, as in a log that
-//! mirrors another, so a valid batch at an entry's position need not belong to this log. An entry
-//! is used only if the chain of batch headers from an earlier position leads exactly to its
-//! position, and the batch there matches it and verifies. The chain starts at least one maximum
-//! batch length earlier, because a chain inside a payload cannot be longer. If a check fails, the
-//! result is `None` and the caller reads from the start.
+//! mirrors another, so a valid batch at an entry's position need not belong to this log.
+//!
+//! An entry is therefore used only if stepping from batch header to batch header leads exactly to
+//! its position, and the batch there matches it and verifies. The stepping starts at least one
+//! maximum batch length earlier, because batches that are embedded in a payload cannot span that
+//! distance. If a check fails, the result is `None` and the caller reads from the start.
 
 use corelog_format::{
     BATCH_BYTES_MAX, BATCH_HEADER_LEN, BatchHeader, INDEX_ENTRY_LEN, IndexEntry, UnverifiedBatch,

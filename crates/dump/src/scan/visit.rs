@@ -175,14 +175,15 @@ impl SegmentVisit<'_> {
         };
         let flow = source.retry_if_truncated(|source| {
             let flow = self.read_segment(source, order, &mut progress, on)?;
-            // Any damage or end of data that was seen is real only if the file has not shrunk.
+            // A concurrent truncation can look like damage or like the end of the data. Check for
+            // one, so that the read is retried in that case.
             if flow == Flow::Continue {
                 source.check_not_truncated()?;
             }
             Ok(flow)
         })?;
-        // Fails if the file was truncated while mapped, because zeros may have been output for the
-        // lost part.
+        // This fails if the file was truncated while it was memory-mapped. The truncated part then
+        // reads as zeros, which may already have been printed.
         source.refresh()?;
         Ok(flow)
     }

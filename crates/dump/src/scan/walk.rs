@@ -10,7 +10,7 @@ use crate::failure::Failure;
 use crate::scan::resync::{self, ResyncBudget, ResyncResult};
 use crate::source::Source;
 
-/// The facts that are known about a segment before it is read.
+/// What a segment must contain according to its path and its partition's manifest.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct SegmentFacts {
     /// The partition that all of the segment's batches must belong to.
@@ -20,8 +20,8 @@ pub(crate) struct SegmentFacts {
     /// Everything below this file position was synced. `u64::MAX` means the whole file.
     pub(crate) durable_to: u64,
     /// From this file position on, a Corelog engine assigned the base timestamps, so they must
-    /// increase. Before it, a timestamp that goes back is reported as a finding and not as damage,
-    /// because the reference server's clock may go back.
+    /// increase. Earlier batches may have been written by an Iggy server, whose clock may go
+    /// backwards, so a decreasing timestamp there is reported as an anomaly and not as damage.
     pub(crate) time_rises_from: u64,
     /// Whether the file is an export from `extract`, whose batches need not be consecutive.
     pub(crate) is_export: bool,
@@ -97,7 +97,7 @@ pub(crate) struct WalkResult {
     pub(crate) verdict: Verdict,
     /// The file position after the last readable batch.
     pub(crate) end: u64,
-    /// The number of bytes from `end` to the end of the file if they are all zeros, otherwise 0.
+    /// The number of bytes after the last readable batch if they are all zeros, otherwise 0.
     pub(crate) zero_tail: u64,
     /// The position where a search after damage gave up. Nothing after it was checked.
     pub(crate) unchecked_from: Option<u64>,
@@ -212,8 +212,9 @@ struct WalkState {
 impl WalkState {
     fn starting_at(start: BatchBoundary) -> WalkState {
         let anchor = match (start.partition_id, start.next_offset) {
-            // The search after damage is constrained by a partition id and offset only if they come
-            // from a preceding batch, and not if they come from the file's path.
+            // The anchor restricts which batches the search after damage accepts. Set it only if
+            // the partition id and offset come from a preceding batch (then `last_timestamp` is
+            // set), and not merely from the file's path.
             (Some(partition_id), Some(next_offset)) if start.last_timestamp.is_some() => {
                 Some(Anchor { partition_id, next_offset })
             }
@@ -234,8 +235,8 @@ impl WalkState {
             partition_id: self.expect_id,
             next_offset: self.expect_offset,
             after_timestamp: self.last_timestamp,
-            // `manifest_conflict` checks the timestamps, because the rule changes at the durable
-            // mark.
+            // Timestamps must increase only above the durable mark, so they are checked by
+            // `check_batch_against_manifest` instead of by the scan.
             time_may_go_back: true,
         }
     }
@@ -264,8 +265,8 @@ impl WalkState {
         (self.expect_id, self.expect_offset) = (None, None);
     }
 
-    /// Before the scan is restarted, makes it expect the successor of the last batch instead of the
-    /// batch that was expected at the walk's start.
+    /// Expects the batch that follows the last valid one. Call this before restarting the scan,
+    /// which would otherwise still expect the offset at which it first started.
     fn expect_successor_of_last_batch(&mut self) {
         if let Some(Anchor { partition_id, next_offset }) = self.anchor {
             (self.expect_id, self.expect_offset) = (Some(partition_id), Some(next_offset));
@@ -304,8 +305,8 @@ impl WalkState {
     }
 
     /// Records that readable batches follow the damage, so it is not a torn tail. The next scan
-    /// takes its offset from the first of them, which the search has already checked against the
-    /// anchor.
+    /// accepts any first offset, because the search for the next batch has already checked that
+    /// this batch may follow the last valid one.
     fn resume_after_damage(&mut self) {
         self.verdict = Verdict::Corrupt;
         self.expect_id = self.anchor.map(|a| a.partition_id);
@@ -323,7 +324,8 @@ impl WalkState {
 /// The reason why a scan of consecutive batches ended.
 enum ScanOutcome {
     Stopped,
-    /// The scan reached the end of the file or trailing zeros. `end` is the end of the last batch.
+    /// The scan reached the end of the file or trailing zeros. `position` is the end of the last
+    /// batch.
     ReachedEnd {
         end: u64,
     },

@@ -73,7 +73,8 @@ impl<'a> PartitionWatcher<'a> {
         listed: [Option<&Partition>; N],
         read: impl FnOnce(&mut Session, [Option<&PartitionSnapshot>; N]) -> Result<T, Failure>,
     ) -> Result<WatchedRead<T>, Failure> {
-        // Journals are shared and read only once, so their errors must not be discarded.
+        // Read the journals with the outer session. They are cached and read only once, so their
+        // errors would be lost if they went to the temporary session and that was discarded.
         for partition in listed.into_iter().flatten() {
             Journals::for_partition(session, partition)?;
         }
@@ -102,8 +103,9 @@ impl<'a> PartitionWatcher<'a> {
             return Ok(WatchedRead::Replaced(index));
         }
         if attempt.has_failed() {
-            // A failure has the highest priority in the exit code, so the failed session replaces
-            // the outer one.
+            // Carry the failure over by replacing the outer session with the temporary one. A
+            // failure outranks every other status in the exit code, so the outer session's status
+            // is not needed.
             std::mem::swap(&mut attempt.out, &mut session.out);
             *session = attempt;
         } else if !attempt.is_clean() {

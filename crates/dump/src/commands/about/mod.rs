@@ -82,12 +82,10 @@ fn document_schema(command: &str, lists: &[(&str, Output)]) -> String {
     format!("{schema:#}\n")
 }
 
-/// Prints a schema.
 pub(crate) fn schema(session: &mut Session, output: Output) -> Result<(), Failure> {
     Ok(session.out.write_all(schema_of(output).as_bytes())?)
 }
 
-/// Prints a completion script.
 pub(crate) fn completions(session: &mut Session, shell: Shell) -> Result<(), Failure> {
     // `generate` panics on a write error, so write to memory first.
     let mut script = Vec::new();

@@ -17,7 +17,6 @@ use crate::session::Session;
 use crate::source::Source;
 use crate::source::discover::{Partition, Segment};
 
-/// The schema version of the JSON output.
 const SCHEMA: u64 = 1;
 
 /// The number of bytes that are compared at a time.
@@ -97,7 +96,7 @@ struct LogReader<'a> {
     segments: std::slice::Iter<'a, Segment>,
     current_segment: Option<(&'a Segment, Source)>,
     at: u64,
-    /// The end position of the batch that contains `at`, or `u64::MAX` after an invalid header.
+    /// The end of the batch that contains `position`, or `u64::MAX` after an invalid header.
     batch_end: u64,
     /// The number of bytes that have matched so far.
     matched_bytes: u64,
@@ -151,8 +150,9 @@ impl<'a> LogReader<'a> {
         Ok(end.is_some())
     }
 
-    /// Returns the length of the file hole at the current position. Holes are skipped only after
-    /// damage.
+    /// Returns the length of the sparse-file hole at the current position. Returns 0 unless an
+    /// invalid batch header was found in this segment, because holes are skipped only in damaged
+    /// data.
     fn hole_len(&self) -> u64 {
         match &self.current_segment {
             Some((_, source)) if self.batch_end == u64::MAX => source.next_data(self.at) - self.at,

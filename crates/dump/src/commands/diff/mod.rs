@@ -1,7 +1,7 @@
 //! `diff`: compares two logs, or all logs in two directories.
 //!
-//! Two single logs are compared byte by byte (module `bytes`) if their bytes line up. Otherwise
-//! logs are compared by offset (module `offsets`), and module `tree` reports the result.
+//! Two single logs are compared byte by byte (module `by_bytes`) if their bytes line up. Otherwise
+//! logs are compared by offset (module `by_offset`), and module `directories` reports the result.
 
 pub(crate) mod args;
 mod bytes;
@@ -60,8 +60,8 @@ pub(crate) fn run(session: &mut Session, args: &DiffArgs) -> Result<(), Failure>
 }
 
 /// Whether each path holds exactly one log, and the two are to be compared even if their ids
-/// differ. With `--shared` and two data directories, different ids instead mean a deleted and a new
-/// partition.
+/// differ. The exception is `--shared` with two data directories: there, different ids mean that
+/// one partition was deleted and an unrelated one was created.
 fn is_single_log_comparison(a: &[Partition], b: &[Partition], args: &DiffArgs) -> bool {
     let has_catalog = |path: &Path| path.join(CATALOG_FILE).exists();
     a.len() == 1 && b.len() == 1 && !(args.shared && has_catalog(&args.a) && has_catalog(&args.b))
@@ -140,7 +140,6 @@ fn compare_by_bytes(
     Ok(Some((compared, EvictedRange::of_pair(pair))))
 }
 
-/// Reports the offsets of a partition that are not in its segments.
 fn report_omissions(session: &mut Session, partition: &Partition) -> Result<(), Failure> {
     if !partition.is_whole_dir {
         return Ok(());

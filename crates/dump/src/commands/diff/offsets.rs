@@ -29,7 +29,7 @@ pub(super) enum DifferenceKind {
     Different,
 }
 
-/// Why the other side lacks some offsets although it has lost nothing.
+/// A reason, other than data loss, why one of the compared logs lacks offsets that the other has.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum OutOfRange {
     BeforeStart,
@@ -60,13 +60,12 @@ pub(super) struct Comparison {
     pub(super) has_conflict: bool,
 }
 
-/// One of the two logs.
+/// The read position in one of the two logs that are compared.
 struct LogCursor<'a> {
     partition: &'a Partition,
     cursor: Cursor<'a>,
-    /// The next batch.
     next_batch: Option<BatchEntry>,
-    /// The offset that the log must reach at least.
+    /// If the log ends before this offset, it has lost messages.
     min_end: u64,
     /// The first offset of the log, if it cannot be derived from a manifest or a file name.
     fixed_start: Option<u64>,
@@ -92,7 +91,9 @@ impl<'a> LogCursor<'a> {
             || data_dir(&partition.dir).is_some_and(|it| it.join(CATALOG_FILE).exists());
         let (fixed_start, min_end) = match (manifest, partition.segments.first()) {
             (Some(manifest), _) => (None, manifest.local.mark.next_offset),
-            // An engine's log has lost its manifest, so nothing shows where it should start and end.
+            // The partition is in a data directory but its manifest is missing, so its true start
+            // and end are unknown. Assume the widest range, so that every absent offset counts as a
+            // conflict.
             (None, Some(_)) if partition.is_whole_dir && has_catalog() => (Some(0), u64::MAX),
             (None, Some(file)) if file.named_offset.is_none() => {
                 (next_batch.as_ref().map(|it| it.offsets().start), 0)
@@ -150,7 +151,9 @@ enum AbsenceReason {
     Unexplained,
 }
 
-/// Compares two logs, or lists the offsets of one. A conflict or an unexplained gap counts as damage.
+/// Compares two logs. If only one is given, all of its offsets are listed as being on that side
+/// only. Marks the session as having found damage if the logs differ at an offset that both should
+/// have, or if one has an unexplained gap.
 pub(super) fn compare(
     session: &mut Session,
     pair: [Option<&PartitionSnapshot>; 2],
@@ -160,8 +163,8 @@ pub(super) fn compare(
     let mut open =
         |side: usize| pair[side].map(|it| LogCursor::open(session, it, &everything)).transpose();
     let mut sides = [open(0)?, open(1)?];
-    // The offsets below `done` have been compared. It may lie inside a batch, because the two sides
-    // may have different batch boundaries.
+    // The offsets below `compared_to` have been compared. That offset may be inside a batch,
+    // because the two sides may have different batch boundaries.
     let mut done = 0;
     loop {
         let heads = sides.each_ref().map(|side| side.as_ref()?.next_batch.as_ref());
@@ -226,7 +229,7 @@ impl Comparison {
         }
     }
 
-    /// Joins the listings of two logs that were read separately.
+    /// Merges the results of two logs that were each read alone.
     pub(super) fn join(mut self, other: Comparison) -> Comparison {
         self.differences.extend(other.differences);
         self.more_differences |= other.more_differences;

@@ -40,7 +40,6 @@ enum SkipReason {
     ReplacedDuringRun,
 }
 
-/// The result for one pair.
 #[derive(Serialize)]
 struct Report<'a> {
     path: String,
@@ -163,7 +162,8 @@ fn compare<'a>(
         Replacement::Purge => SkipReason::Purged,
         Replacement::UnknownCause => SkipReason::DifferentIncarnations,
     });
-    // A side that is replaced during the read is dropped, and the other side is then read alone.
+    // If one side's partition is created, purged or deleted during the read, retry with only the
+    // other side.
     let mut remaining = pair;
     let comparison = loop {
         let outcome =
@@ -184,8 +184,8 @@ fn compare<'a>(
 }
 
 /// Finds the first byte in which the segments of `pair` differ. Returns `None` if a side is absent
-/// or is deleted before it is read or, with `only_if_aligned`, if the sides start at different
-/// offsets.
+/// or is deleted before it is read. If `only_if_aligned` is set, also returns `None` if the sides
+/// start at different offsets.
 fn first_difference(
     session: &mut Session,
     watcher: &mut PartitionWatcher<'_>,
@@ -204,7 +204,6 @@ fn first_difference(
 }
 
 impl Report<'_> {
-    /// Whether every message of both sides was read.
     fn is_complete(&self) -> bool {
         self.comparison.not_compared.is_empty()
             && self.skipped != Some(SkipReason::ReplacedDuringRun)

@@ -39,9 +39,12 @@ impl fmt::Display for EvictedRange {
     }
 }
 
-/// Returns the current range from a log's first retained offset to its first local offset. These
-/// offsets are only in its bucket. An engine stores both ends before it deletes a segment, so a
-/// call after a read accounts for every segment that retention or eviction removed during the read.
+/// Returns the offsets that are currently only in the bucket: from the log's first retained offset
+/// to its first local offset.
+///
+/// An engine updates both offsets in the manifest before it deletes a segment. If this is called
+/// after reading the log, the result therefore reflects every segment that retention or eviction
+/// removed during the read.
 pub(super) fn start_offsets(partition: &Partition) -> Range<u64> {
     if let Some(manifest) = watch::manifest(partition) {
         return manifest.log_start..manifest.local.first_offset;
@@ -65,11 +68,13 @@ pub(super) fn compare_gaps(session: &mut Session, pair: [Option<&Partition>; 2])
         );
         let accepted = AcceptedLosses::read(&partition.dir);
         let is_explained = |gap: &Range<u64>| {
-            // A gap that ends at `u64::MAX` means that the last segment was deleted during the
-            // read. Its end after the durable mark is unknown.
+            // The gap is harmless if it is before the first local offset. It is also harmless if it
+            // ends at `u64::MAX`, which stands for the unknown end offset of a last segment that
+            // was deleted during the read.
             let is_deleted = gap.end <= start || gap.end == u64::MAX;
-            // An accepted loss before the other side's first local offset cannot be checked against
-            // that side, which may have had the same gap.
+            // If the operator has accepted this gap as lost and the other side no longer has these
+            // offsets locally, assume that the other side had the same gap. That cannot be checked
+            // any more.
             let was_shared = gap.end <= other_start && accepted.contains(gap);
             is_deleted || was_shared || gaps[other].is_some_and(|it| it.contains(gap))
         };

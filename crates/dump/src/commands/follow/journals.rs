@@ -25,7 +25,6 @@ use crate::session::Session;
 /// starve the others.
 const BYTES_PER_POLL: u64 = 8 << 20;
 
-/// The followed partitions, by incarnation.
 pub(super) type TailsByIncarnation<'a> = HashMap<u64, &'a mut PartitionTail>;
 
 /// The journals that may hold batches of the followed partitions.
@@ -37,7 +36,6 @@ pub(super) struct FollowedJournals {
 
 struct JournalReader {
     feed: JournalFeed,
-    /// The deferred records, by the incarnation of their partition.
     deferred: HashMap<u64, DeferredRecords>,
 }
 
@@ -60,7 +58,8 @@ impl FollowedJournals {
         self.readers.values_mut().map(|it| it.feed.end(session)).collect()
     }
 
-    /// Makes each partition start after its last record before `ends`.
+    /// Skips each journal up to its position in `ends`, so that each partition starts printing
+    /// after the last of its skipped records.
     pub(super) fn skip_to(
         &mut self,
         session: &mut Session,

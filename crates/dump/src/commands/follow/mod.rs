@@ -34,7 +34,8 @@ use crate::source::discover::{AcceptedInputs, Partition};
 /// The shortest intervals between polls of idle partitions, and between searches for new ones.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const SEARCH_INTERVAL: Duration = Duration::from_millis(400);
-/// With many partitions, an interval grows to this multiple of the duration of the poll or search.
+/// The wait after a poll or a partition search is this multiple of the time that it took, within
+/// the interval limits. This bounds the load when there are many partitions.
 const BACKOFF_FACTOR: u32 = 4;
 /// The longest interval between polls. A message may need two polls, and should appear within a second.
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(150);
@@ -114,7 +115,8 @@ pub(crate) fn run(
         ))?;
     }
     let is_done = |rows: &RowPrinter| rows.limit == 0 || stop.load(Ordering::Relaxed);
-    // The directory of a replaced partition may now belong to a topic that is not selected.
+    // Skip a directory whose partition was purged or recreated until its topic is looked up again,
+    // because it may now belong to a topic that is not selected.
     let is_selected = |tail: &&mut PartitionTail| !(tail.is_replaced && topics.selects_topics());
     let mut next_search = Instant::now() + SEARCH_INTERVAL;
     let mut search_times = [Duration::ZERO; 3];
@@ -205,7 +207,7 @@ fn print_last_messages(
     oldest_first(session, &partitions, &selection, &mut |session, at, batch, from| {
         rows.print(session, at, &batch, from)
     })?;
-    // The records of the journals are not needed again.
+    // Free the cached journal records, which were needed only to print the last messages.
     session.journals.clear();
     Ok(())
 }

@@ -75,12 +75,13 @@ impl SegmentReader {
         })
     }
 
-    /// Whether the last attempt found a write in flight, or damage.
+    /// Whether the last `next_batch` found invalid bytes, which are either a write in flight or
+    /// damage.
     pub(super) fn is_at_invalid_bytes(&self) -> bool {
         !self.invalid_reason.is_empty()
     }
 
-    /// False if the file was deleted or replaced, or has lost batches that were read.
+    /// False if the file was deleted, replaced, or truncated to before the read position.
     pub(super) fn is_current(&self) -> bool {
         self.source.is_at(&self.segment.path) && self.position.at <= self.source.len()
     }

@@ -34,7 +34,6 @@ const BATCHES_PER_POLL: usize = 4096;
 /// Read-ahead begins after this many batches, so that an idle partition costs one small read.
 const READ_AHEAD_AFTER: usize = 8;
 
-/// A partition that is followed.
 pub(super) struct PartitionTail {
     progress: PrintProgress,
     /// `None` until the partition has a segment.
@@ -94,7 +93,8 @@ impl PrintProgress {
         selection: &Selection,
         offset: u64,
     ) -> Result<(), Failure> {
-        // An individually named file is not checked for gaps, but the rest of its partition is.
+        // If the user named a single segment file, gaps were not checked so far. Following is about
+        // to move past that file, so switch to checking the whole partition for gaps.
         if !self.partition.is_whole_dir {
             let whole = Partition { is_whole_dir: true, ..self.partition.clone() };
             *self = PrintProgress {
@@ -191,7 +191,7 @@ impl PartitionTail {
     /// Notes that the partition was created or purged after `follow` began. All of its messages are
     /// then expected, including any that were deleted before the partition was found.
     pub(super) fn expect_all_offsets(&mut self) {
-        // Files without a manifest may be an extract, which can begin at any offset.
+        // Files without a manifest may be the output of `extract`, which can begin at any offset.
         if self.incarnation().is_some() {
             self.progress.coverage.expect_offsets(0..0);
         }
@@ -249,7 +249,8 @@ impl PartitionTail {
         self.reader.as_ref()?.position.next_offset
     }
 
-    /// Prints batches of the open segment, and returns whether it stopped before the last one.
+    /// Prints batches of the open segment. Returns true if it stopped because of `BATCHES_PER_POLL`
+    /// or `is_done`, so that more batches may remain.
     fn read(
         &mut self,
         session: &mut Session,
@@ -344,7 +345,8 @@ impl PartitionTail {
             return Ok(false);
         };
         if now != was {
-            // The first listing may be from before the purge.
+            // The incarnation has changed, so the partition was purged or recreated. List the
+            // segments again, because `listed` may be from before that change.
             let Some(listed) = self.relist() else { return Ok(false) };
             self.restart(session, listed, selection)?;
             self.expect_all_offsets();
@@ -382,8 +384,8 @@ impl PartitionTail {
         Ok(true)
     }
 
-    /// Resets the progress and starts again with `listed`, because the printed offsets now belong
-    /// to other messages.
+    /// Resets the progress and starts again with `listed`. After a partition was purged or
+    /// replaced, new messages reuse the offsets that were already printed.
     fn restart(
         &mut self,
         session: &mut Session,

@@ -147,7 +147,6 @@ enum BatchState {
     Batch {
         base_offset: u64,
     },
-    /// Damage that begins at `from`.
     Damage {
         from: u64,
         why: FormatError,
@@ -280,8 +279,8 @@ impl DamagedRange {
         Ok(Some(at + length).filter(|next| is_target_after && *next < self.end))
     }
 
-    /// Returns the length field of the header at `at`, if it is plausible. Otherwise all bytes up
-    /// to the next valid batch may belong to this batch.
+    /// Returns the length field of the batch header at `at`, or `None` if that length is too small
+    /// for a batch or does not fit into the damaged range.
     fn stated_length(&self, source: &mut Source, at: u64) -> Result<Option<u64>, Failure> {
         let field = batch_header::BATCH_LENGTH;
         let header = source.window(at, batch_header::LEN as u64)?;

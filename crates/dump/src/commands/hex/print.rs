@@ -1,4 +1,4 @@
-//! Prints annotated bytes as text or JSON, piece by piece.
+//! Prints annotated bytes as text or JSON, one field at a time.
 
 use std::fmt::Write as _;
 use std::io::{self, Write};
@@ -15,7 +15,6 @@ use crate::output::json::{self, Hex};
 use crate::output::style::Colour;
 use crate::session::Session;
 
-/// The schema version of the JSON output.
 const SCHEMA: u64 = 1;
 
 const ROW_BYTES: usize = 16;
@@ -23,7 +22,7 @@ const ROW_BYTES: usize = 16;
 /// The column at which values start, after the position, the bytes and the name of the field.
 const VALUE_COLUMN: usize = 81;
 
-/// The maximum number of bytes of one piece that are printed without --all.
+/// The maximum number of bytes of one field that are printed without --all.
 const PIECE_BYTES_MAX: usize = 256;
 
 /// The frame that the user has selected.
@@ -37,7 +36,7 @@ pub(crate) enum FrameSelection {
     Nothing,
 }
 
-/// Prints the annotated pieces of a batch or record.
+/// Prints the annotated fields of a batch, an index entry or a manifest.
 pub(crate) struct Printer<'s> {
     session: &'s mut Session,
     options: HexOptions,
@@ -54,10 +53,10 @@ pub(crate) struct Printer<'s> {
     result: io::Result<()>,
 }
 
-/// The frame whose pieces are currently being received.
+/// The frame whose fields are currently being passed to the printer.
 struct CurrentFrame {
     index: u32,
-    /// The pieces that were received before it was known whether the frame is shown.
+    /// The fields that were received before it was known whether the frame is shown.
     pending: Vec<Piece>,
     shown: Option<bool>,
 }
@@ -70,8 +69,8 @@ struct HiddenFrames {
 }
 
 impl<'s> Printer<'s> {
-    /// Begins the output for the bytes at position `base` of the file at `path`. `selected_frame`
-    /// selects a frame of a batch, and is `None` for a record.
+    /// Begins the output for the bytes that start at file position `base` in `path`.
+    /// `selected_frame` selects a frame of a batch, and is `None` for an index entry or a manifest.
     pub(crate) fn new(
         session: &'s mut Session,
         path: &Path,
@@ -106,7 +105,7 @@ impl<'s> Printer<'s> {
         })
     }
 
-    /// Handles the next piece of `bytes`.
+    /// Prints, buffers or hides the next annotated span of `bytes`.
     pub(crate) fn add_piece(&mut self, bytes: &[u8], mut piece: Piece) {
         if self.result.is_err() {
             return;
@@ -126,7 +125,6 @@ impl<'s> Printer<'s> {
         };
     }
 
-    /// Ends the output.
     pub(crate) fn end(mut self) -> Result<(), Failure> {
         self.result?;
         self.result = Ok(());
@@ -170,7 +168,8 @@ impl<'s> Printer<'s> {
     }
 
     /// Decides whether the frame is shown, which is known once its `offset_delta` field arrives. An
-    /// invalid piece in a hidden frame causes that piece and the rest of the frame to be shown.
+    /// invalid field in a hidden frame causes that field and the rest of the frame to be shown.
+    /// Returns `None` if this field decides nothing.
     fn is_shown(&self, bytes: &[u8], frame: &CurrentFrame, piece: &Piece) -> Option<bool> {
         if piece.error.is_some() {
             return Some(true);
@@ -299,7 +298,7 @@ impl<'s> Printer<'s> {
     }
 }
 
-/// One element of the document's `fields`.
+/// One element of the `fields` array in the JSON output.
 #[derive(Serialize)]
 struct Field<'a> {
     position: u64,

@@ -99,7 +99,7 @@ impl<'a> Listing<'a> {
         records
     }
 
-    /// The listing as one element of the document's `journals`.
+    /// The listing as one element of the `journals` array in the JSON output.
     pub(super) fn json(&self) -> impl Serialize {
         #[derive(Serialize)]
         struct Element<P, R> {

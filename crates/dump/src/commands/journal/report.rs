@@ -39,8 +39,8 @@ impl Display for Fault {
     }
 }
 
-/// Returns the faults of a journal: first its head, then unidentifiable ranges, then records by
-/// partition.
+/// Returns the faults of a journal: first a lost file header, then the byte ranges in which no
+/// record can be identified, then the invalid records, ordered by partition.
 pub(crate) fn faults(journal: &Journal) -> impl Iterator<Item = Fault> {
     let head = match &journal.head {
         HeadState::Lost(why) => Some(Fault {

@@ -30,7 +30,6 @@ use crate::session::Session;
 use crate::source::Source;
 use crate::source::discover::{AcceptedInputs, Partition, Segment};
 
-/// The schema version of the JSON output.
 const SCHEMA: u64 = 1;
 
 /// The totals of one segment's batch headers.
@@ -218,7 +217,8 @@ fn read_segment(
     durable: &DurableState,
 ) -> Result<SegmentSummary, Failure> {
     let access = session.access;
-    // The index is read first, so that it is not ahead of a growing log.
+    // Open the index before the log. Otherwise a running engine could add index entries for batches
+    // beyond the log length that is read here.
     let mut index = Some(IndexCheck::open(segment, durable, access));
     let mut source = segment.open(access)?;
     let (listed, unreadable) = source.retry_if_truncated(|source| {
@@ -265,8 +265,8 @@ fn summarise_headers(
     Ok((listed, unreadable))
 }
 
-/// Whether the segment's directory has a later segment. If files were named individually, the
-/// directory is listed, because it may hold others.
+/// Whether the segment's directory has a later segment. If the user passed individual files,
+/// `partition` holds only those, so the directory is listed to find the others.
 fn is_sealed(partition: &Partition, segment: &Segment) -> bool {
     let Some(own) = segment.named_offset else { return false };
     let later = |offset: Option<u64>| offset.is_some_and(|offset| offset > own);

@@ -73,8 +73,8 @@ pub(super) struct Summary {
     topics: Vec<TopicTotals>,
     total: Totals,
     shared: Vec<SharedEntry>,
-    /// Maps a topic's directory, and whether the catalog has names for it, to its index in
-    /// `topics`.
+    /// The index in `topics` for each key (topic directory, whether its names are known from the
+    /// catalog).
     #[serde(skip)]
     rows: HashMap<(PathBuf, bool), usize>,
     /// The partition directories that were added, so that a directory that is named twice counts

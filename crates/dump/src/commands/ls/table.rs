@@ -1,7 +1,7 @@
 //! The text output of `ls`.
 //!
 //! By default, a heading names the directory and topic of the rows below it, so that the rows fit
-//! 120 columns. With `--wide`, every row is complete in itself.
+//! 120 columns. With `--wide`, there are no headings, and every row includes its topic and path.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -42,7 +42,6 @@ pub(super) struct Table {
     style: Style,
     /// The width of the topic column. `None` if no partition has names, which omits the column.
     topic_width: Option<usize>,
-    /// The path in the most recent heading.
     heading: Option<PathBuf>,
 }
 

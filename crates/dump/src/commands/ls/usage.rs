@@ -16,8 +16,8 @@ use crate::source::discover;
 /// The unit of `st_blocks`.
 const BLOCK_BYTES: u64 = 512;
 
-/// The allocated bytes of `path` and everything below it, as `du` counts them. Only `path` itself may
-/// be a link. A file that does not exist, or no longer does, takes no space.
+/// The allocated bytes of `path` and everything below it, as `du` counts them. A symbolic link is
+/// followed only if it is `path` itself. A missing file counts as 0 bytes.
 pub(super) fn bytes_on_disk(session: &mut Session, path: &Path) -> Result<u64, Failure> {
     let (mut bytes, mut pending) = (0, vec![(path.to_owned(), fs::metadata(path))]);
     while let Some((path, metadata)) = pending.pop() {

@@ -76,8 +76,8 @@ fn replace_segment(
     }
     quarantined.extend(dir.save_in_quarantine(&original)?);
     step("the original is in quarantine")?;
-    // Replace the original last. Until then it still holds all salvaged data, and a second attempt
-    // finds the segments that the first has installed.
+    // Install the copy that overwrites the original file last. If the repair is interrupted before
+    // that, the original still holds all salvaged data, so the repair can be run again.
     copies.sort_by_key(|(name, _)| *name == original);
     for (name, copy) in &copies {
         if *name != original {
@@ -143,8 +143,8 @@ pub(crate) fn rebuild_index(
 }
 
 /// Writes the manifest to both slots, the older first, so that a torn write leaves the other
-/// intact. Both are updated because, with the old mark, recovery could mistake the segments after a
-/// gap for a torn tail.
+/// intact. Neither slot may keep the old durable mark: if recovery fell back to that slot, it could
+/// mistake the segments after a gap for a torn tail.
 fn write_manifest(dir: &PartitionDir, manifest: &Manifest) -> Result<(), Failure> {
     let path = dir.path("manifest");
     let bytes = std::fs::read(&path).map_err(Failure::io(&path, "read"))?;

@@ -13,8 +13,9 @@ use crate::failure::Failure;
 /// The suffix of temporary files. Any file with this suffix may be removed.
 const TEMP_SUFFIX: &str = ".repair.tmp";
 
-/// The suffix for an original while it is copied into quarantine. It differs from `TEMP_SUFFIX`
-/// because the original's replacement may already exist under that name.
+/// The suffix of the temporary file that is used to copy a file into quarantine. It must differ
+/// from `TEMP_SUFFIX`, because the repaired version of the same file may already exist with that
+/// suffix.
 const QUARANTINE_TEMP_SUFFIX: &str = ".kept.repair.tmp";
 
 /// A partition's directory and its quarantine directory, which the engine also uses.
@@ -219,8 +220,8 @@ fn try_copy_range(from: &Path, range: &Range<u64>, to: &Path) -> io::Result<()> 
 /// Gives `file` the owner and mode of `model`, so that a repair as root does not lock the broker out.
 fn inherit_owner_and_mode(file: &File, model: &fs::Metadata) -> io::Result<()> {
     let now = file.metadata()?;
-    // A non-root owner may be unable to set the group, but keeps its access anyway. Only a wrong
-    // owner is an error.
+    // `fchown` fails if a non-root user is not a member of the group. That is harmless if the file
+    // already has the right owner, who can then still access it.
     if let Err(error) = fchown(file, Some(model.uid()), Some(model.gid()))
         && now.uid() != model.uid()
     {

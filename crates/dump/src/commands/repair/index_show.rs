@@ -19,7 +19,6 @@ use crate::source::discover::Partition;
 
 const ENTRY_BYTES: u64 = INDEX_ENTRY_LEN as u64;
 
-/// The schema version of the JSON lines.
 const SCHEMA: u64 = 1;
 
 /// Prints the entries of each log's index, one per line, in constant memory. An absent index gets a

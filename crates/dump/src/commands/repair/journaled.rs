@@ -1,5 +1,5 @@
-//! Refuses to repair partitions that have records in a journal: a repair could move the end of the
-//! log, at which those records must continue.
+//! Refuses to repair partitions that have records in a journal. Recovery appends those records at
+//! the end of the log, and they would no longer follow on from it if a repair moved that end.
 
 use crate::failure::{EscapedPath, Failure};
 use crate::scan::durable::DurableState;

@@ -2,15 +2,15 @@
 //!
 //! | Step | Module |
 //! | --- | --- |
-//! | Check that individually named files form a complete log | `named_files` |
-//! | Check that no journal holds records of the partition | `journaled` |
+//! | Check that individually named files form a complete log | `individual_files` |
+//! | Check that no journal holds records of the partition | `journal_check` |
 //! | Check that no other process uses the partition | `lock` |
 //! | Scan every file and decide on the changes | `plan` |
 //! | Apply the changes in a crash-safe order | `apply`, `files` |
 //! | Report the result | this module |
 //!
 //! `docs/dump.md` describes what a repair means for offsets, the durable mark, the engine and the
-//! reference server.
+//! Iggy server.
 
 mod apply;
 pub(crate) mod args;

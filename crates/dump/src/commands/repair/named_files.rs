@@ -25,7 +25,7 @@ pub(super) enum FileRefusal {
         EscapedPath(.0)
     )]
     HasManifest(PathBuf),
-    /// The file's directory has another segment (the second path) that was not named.
+    /// The file's directory has another segment (the second path) that the user did not pass.
     #[error(
         "{}: cannot be repaired on its own: {} is in the same directory; pass the directory, \
          or copy the file to an empty one",

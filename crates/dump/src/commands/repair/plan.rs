@@ -19,13 +19,12 @@ use crate::scan::walk::{Flow, SegmentFacts, Verdict, WalkEvent, walk};
 use crate::source::discover::{Partition, Segment};
 use crate::source::{AccessOptions, Source};
 
-/// A file with more runs than this is left for manual recovery.
+/// A file that is fragmented into more [`BatchRun`]s than this is left for manual recovery.
 const RUNS_MAX: usize = 10_000;
 
 /// Adjacent batches in one file with consecutive offsets.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct BatchRun {
-    /// The byte range in the file.
     pub(crate) range: Range<u64>,
     /// The offsets of the messages.
     pub(crate) offsets: Range<u64>,
@@ -59,7 +58,6 @@ pub(crate) struct FileReplacement {
     pub(crate) path: PathBuf,
     /// The base offset in the file's name.
     pub(crate) named_offset: u64,
-    /// The length of the file.
     pub(crate) len: u64,
     /// The runs to salvage, each as a segment of its own.
     pub(crate) runs: Vec<BatchRun>,
@@ -132,8 +130,8 @@ struct PlannedSegment {
 }
 
 impl PlannedSegment {
-    /// Describes a file that the repair leaves unchanged. It has several runs if it is damaged but
-    /// cannot be repaired.
+    /// Describes a file that the repair leaves unchanged. `runs` can have several entries if the
+    /// file is damaged but cannot be repaired.
     fn unchanged(named_offset: u64, runs: &[BatchRun]) -> PlannedSegment {
         let start = runs.first().map_or(named_offset, |run| run.offsets.start);
         let end = runs.last().map_or(named_offset, |run| run.offsets.end);
@@ -152,8 +150,8 @@ pub(crate) fn plan(
     durable: &DurableState,
     access: AccessOptions,
 ) -> Result<Plan, Failure> {
-    // Skip evicted segments: the engine compares such a file with its object in the bucket, and
-    // needs it unchanged.
+    // Skip local files that remain from evicted segments. The engine compares such a file with its
+    // object in the bucket, so it must stay unchanged.
     let (mut files, evicted) = (Vec::new(), TieringState::read(&partition.dir).evicted);
     for segment in &partition.segments {
         let Some(named_offset) =
@@ -350,9 +348,9 @@ fn scan_segment(
 }
 
 impl Plan {
-    /// Removes a file from the plan if one of its runs would get the name of another damaged file.
-    /// That other file would be overwritten before it is read, and a crash between the two steps
-    /// would lose one of them.
+    /// Removes a file from the plan if a segment salvaged from it would get the file name of
+    /// another damaged file. Installing that segment could overwrite the other file before its
+    /// batches are salvaged.
     fn skip_name_conflicts(&mut self) {
         let names: Vec<u64> =
             self.replacements.iter().map(|replacement| replacement.named_offset).collect();
@@ -413,8 +411,9 @@ impl Plan {
         let log_end = after.iter().map(|after| after.offsets.end).max();
         let log_end = log_end.unwrap_or(manifest.first_offset);
         if mark_matches_data && mark_segment_exists && continues && regressions_are_below_mark {
-            // A mark at the start of a segment that does not exist stays unchanged. The engine
-            // creates that segment, after the missing offsets.
+            // The durable mark stays unchanged, even if it is at the start of a segment that does
+            // not exist, because the engine creates that segment. Any offsets between the last
+            // batch and the mark are lost.
             if log_end < mark.next_offset {
                 self.lost.push(OffsetRange { from: log_end, to: Some(mark.next_offset) });
             }

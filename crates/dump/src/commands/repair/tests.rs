@@ -71,7 +71,6 @@ impl Drop for TempPartition {
     }
 }
 
-/// Builds a stored batch of two messages.
 fn batch(base_offset: u64) -> Vec<u8> {
     let payload = [base_offset as u8 | 1; 90];
     testing::batch(base_offset, &[&payload, &payload])
@@ -87,7 +86,7 @@ struct Scenario {
     name: &'static str,
     /// First offset and content of each segment.
     logs: Vec<(u64, Vec<u8>)>,
-    /// Segment, position and next offset of the mark.
+    /// The durable mark: its segment's base offset, its byte position and its next offset.
     mark: Option<(u64, u64, u64)>,
     /// The base offset and the number of batches of each segment after the repair.
     expected_segments: Vec<(u64, u64)>,

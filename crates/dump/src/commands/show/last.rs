@@ -1,7 +1,8 @@
 //! `--tail`: the newest selected messages, oldest first.
 //!
-//! The batches are found newest first and pushed on a stack, which moves to a temporary file when it
-//! becomes large. The output is therefore complete however slowly it is read.
+//! The batches are found newest first and copied onto a stack, which moves to a temporary file when
+//! it becomes large. They are printed from these copies, so the output is complete even if
+//! retention deletes their segments while a slow reader consumes it.
 
 use std::collections::HashMap;
 use std::io::{self, Read, Seek, SeekFrom, Write};
@@ -21,7 +22,7 @@ use crate::session::Session;
 use crate::source::discover::Partition;
 use crate::source::input::{temporary_copy_error, temporary_dir};
 
-/// The stack stays in memory up to this size.
+/// The stack of copied batches stays in memory up to this size, and then moves to a temporary file.
 const MEMORY_BYTES: usize = 8 << 20;
 
 /// The fields that follow each batch on the stack: its length, its index in `origins`, its file

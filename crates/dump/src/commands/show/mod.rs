@@ -130,7 +130,8 @@ impl RowPrinter {
         Ok(())
     }
 
-    /// Counts a selected line and begins it. Returns false if the line is skipped.
+    /// Counts a row against `--skip` or `--limit`, and writes the JSON separator before it if one
+    /// is needed. Returns false if the row is skipped.
     fn begin_line(&mut self, session: &mut Session) -> Result<bool, Failure> {
         if self.skip > 0 {
             self.skip -= 1;

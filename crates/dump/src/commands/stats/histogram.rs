@@ -23,7 +23,6 @@ impl Default for Histogram {
     }
 }
 
-/// The bucket of a value.
 fn bucket(value: u64) -> usize {
     if value < SUB_BUCKETS {
         return value as usize;

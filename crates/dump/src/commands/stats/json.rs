@@ -8,7 +8,6 @@ use super::Stats;
 use super::histogram::Histogram;
 use crate::output::json::{self, Float, Out};
 
-/// The schema version of the JSON output.
 const SCHEMA: u64 = 1;
 
 pub(super) fn write(stats: &Stats, out: Out<'_>) -> io::Result<()> {

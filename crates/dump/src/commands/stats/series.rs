@@ -1,7 +1,6 @@
 //! A time series of byte counts. The number of intervals is bounded, so their width grows with the
 //! time span.
 
-/// The maximum number of intervals.
 const INTERVALS_MAX: usize = 64;
 
 /// The initial width of an interval, in microseconds.

@@ -17,7 +17,6 @@ const PLOT_HEIGHT: u64 = 120;
 /// One bar chart.
 struct Panel {
     title: String,
-    /// Each bar's value and tooltip.
     bars: Vec<(u64, String)>,
     /// The x value at each edge of a bar: one more than there are bars.
     edges: Vec<String>,
@@ -157,7 +156,7 @@ fn line(out: &mut impl Write, from: (u64, u64), to: (u64, u64), colour: &str) ->
     writeln!(out, "<line x1=\"{x1}\" y1=\"{y1}\" x2=\"{x2}\" y2=\"{y2}\" stroke=\"{colour}\"/>")
 }
 
-/// Writes an axis label. As with [`text`], the label is not escaped.
+/// As with [`write_text`], the label is not escaped.
 fn label(out: &mut impl Write, x: u64, y: u64, anchor: &str, text: &str) -> io::Result<()> {
     writeln!(out, "<text x=\"{x}\" y=\"{y}\" text-anchor=\"{anchor}\">{text}</text>")
 }

@@ -50,8 +50,8 @@ pub(crate) fn check_continuity(reports: &mut Vec<Report>, dir: &Path, durable: &
             }
         }
     }
-    // Two segments must exist: the log's first, unless an earlier one is still present, and the one
-    // that contains the mark.
+    // Two segments must exist: the one that starts at the manifest's first offset (unless an
+    // earlier segment is still present), and the one that contains the durable mark.
     let start_offset = reports.iter().filter_map(|report| report.named_offset).min();
     let first = durable.first_retained().filter(|first| start_offset.is_none_or(|at| at > *first));
     let marked = durable.marked_segment().filter(|marked| Some(*marked) != first);
@@ -121,7 +121,8 @@ fn check_log_reaches_mark(
     });
 }
 
-/// Whether the log continues at `offset` in a segment that was created after the listing.
+/// Whether a segment that starts at `offset` exists now but is not in `reports`, because it was
+/// created after the directory was listed.
 pub(super) fn has_new_segment_at(reports: &[Report], dir: &Path, offset: u64) -> bool {
     !reports.iter().any(|report| report.named_offset == Some(offset))
         && is_file(&dir.join(segment_file_name(offset)))
@@ -132,7 +133,8 @@ fn is_file(path: &Path) -> bool {
     std::fs::symlink_metadata(path).is_ok_and(|metadata| metadata.is_file())
 }
 
-/// True if the log now starts after `offset`. Retention stores the new start before it deletes a file.
+/// Whether the log now starts after `offset`. Retention writes the new start to the manifest before
+/// it deletes a file, so this is true for every segment that retention has deleted.
 fn is_before_log_start(dir: &Path, offset: u64) -> bool {
     offset < current_first_offset(dir)
 }

@@ -52,9 +52,9 @@ pub(crate) struct VerifyOptions {
 /// The state that the work items of one partition share.
 struct PartitionWork<'p> {
     partition: &'p Partition,
-    /// The manifest, read by the first thread that needs it. It is read before the segments: the
-    /// mark only moves forward, so a live partition's files are never shorter than a mark that was
-    /// read first.
+    /// The manifest, read by the first thread that needs it. It must be read before the segments.
+    /// Otherwise a running engine could advance the durable mark past the data that was read, and
+    /// the segments would seem truncated.
     durable: OnceLock<ManifestResult>,
 }
 
@@ -203,14 +203,14 @@ pub(crate) fn partition_reports(
     session: &mut Session,
     partition: &Partition,
 ) -> Result<(Vec<Report>, PartitionReport), Failure> {
-    // The caller needs a report on every partition. A watcher without partitions never skips one as
-    // replaced.
+    // The caller needs a report even if the partition is purged or deleted meanwhile. An empty
+    // watcher never detects that, so the partition is never skipped.
     let found = reports_unless_replaced(session, &mut PartitionWatcher::new([]), partition)?;
     found.ok_or_else(|| Failure::unusable_path(&partition.dir, "not checked"))
 }
 
-/// Returns the reports on a partition's files and on the partition, or `None` if an engine has
-/// replaced the partition meanwhile.
+/// Returns the reports on a partition's files and on the partition. Returns `None` if they show
+/// problems but an engine has created, purged or deleted the partition meanwhile.
 pub(crate) fn reports_unless_replaced(
     session: &mut Session,
     watcher: &mut PartitionWatcher<'_>,

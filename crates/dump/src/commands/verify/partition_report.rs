@@ -44,7 +44,7 @@ pub(crate) struct PartitionReport {
     /// Offsets that two files hold.
     overlaps: Vec<OffsetRange>,
     findings: Vec<(&'static str, String)>,
-    /// The path of the journal, and the extent of the batches that are only in that journal.
+    /// The path of the journal, and a summary of the batches that are only in that journal.
     pub(super) backlog: Option<(PathBuf, RecordSummary)>,
     /// Offsets that were synced to a journal and are lost.
     lost_in_journal: Vec<OffsetRange>,
@@ -169,7 +169,8 @@ impl PartitionReport {
         let mut next = self.manifest.value().map(|manifest| manifest.first_offset);
         let lowest_offset = reports.iter().filter_map(|report| report.first_offset).min();
         if lowest_offset.is_some_and(|first| next.is_some_and(|next| first < next)) {
-            // Leftover segments before that offset are reported as separate findings.
+            // Segments remain from before the manifest's first offset. They are reported as
+            // separate findings, so do not report them as overlaps too.
             next = None;
         }
         let start = current_first_offset(&self.path);
@@ -217,7 +218,7 @@ fn push_capped(list: &mut Vec<OffsetRange>, one: OffsetRange) {
     }
 }
 
-/// The report as one element of the document's `partitions`.
+/// The report as one element of the `partitions` array in the JSON output.
 pub(crate) fn json(report: &PartitionReport) -> Value {
     let table = report.offset_table.value();
     let findings = report.findings.iter().take(LISTED_MAX);
@@ -277,7 +278,7 @@ fn slots_json<T>(stored: &StoredRecord<T>) -> Value {
     }))
 }
 
-/// A data directory as one element of the document's `data`.
+/// A data directory as one element of the `data` array in the JSON output.
 pub(crate) fn data_dir_json(data_dir: &DataDirFiles) -> Value {
     let mut object = json!({
         "path": data_dir.path.to_string_lossy(),

@@ -37,7 +37,6 @@ pub(crate) struct Report {
     pub(crate) first_offset: Option<u64>,
     /// The offset of the last readable message.
     pub(crate) last_offset: Option<u64>,
-    /// Length of the file.
     pub(crate) bytes: u64,
     /// The number of zero bytes after the last batch, if only zeros follow it.
     pub(crate) zero_tail: u64,
@@ -215,7 +214,7 @@ fn expected_and_found(kind: FormatErrorKind) -> (FaultValue, FaultValue) {
         Kind::KeyNotString { found } => {
             (FaultValue::Number(2), FaultValue::Number(u64::from(found)))
         }
-        // An error kind that is newer than this table. The fault's `detail` still describes it.
+        // An error kind that this match does not know. The fault's `detail` still describes it.
         _ => (FaultValue::Nothing, FaultValue::Nothing),
     }
 }
@@ -231,7 +230,7 @@ impl Verdict {
     }
 }
 
-/// The report as one element of the document's `files`.
+/// The report as one element of the `files` array in the JSON output.
 pub(crate) fn json(report: &Report) -> Value {
     let mut findings: Vec<_> = report.findings.items.iter().map(finding_json).collect();
     for (kind, more) in
@@ -331,7 +330,8 @@ impl Display for Report {
             writeln!(f, "          and {} more findings", self.findings.omitted)?;
         }
         // Omit the skipped checks that are obvious. The summary line already shows a missing index,
-        // and the other two occur only if the user verifies a file outside its partition.
+        // and the partition id and first offset are unchecked only if the user verifies a file
+        // outside its partition.
         let obvious = ["index", "partition_id", "first_offset"];
         let unchecked = self.not_checked.iter().filter(|one| !obvious.contains(&one.kind));
         for SkippedCheck { range, detail, .. } in unchecked {

@@ -20,7 +20,7 @@ use crate::scan::walk::Verdict;
 use crate::session::Session;
 use crate::source::discover::INCOMPLETE_RESTORE_FILE;
 
-/// The path of a cluster node's entry log, which is itself a data directory.
+/// The path of a cluster node's Raft log, which is itself a data directory.
 const ENTRY_LOG: &str = "cluster/log";
 const INCOMPLETE_TAKE_OVER_FILE: &str = "TAKE-OVER-INCOMPLETE";
 const START_NODE_REMEDY: &str = "start this node in its cluster, which repairs it";
@@ -124,7 +124,7 @@ pub(super) fn check_startup_files(
         fault(&dir, &format!("is missing or empty; {remedy}"));
     }
     for StartupFile { file, bytes_max, check, remedy } in STARTUP_FILES {
-        // The broker follows links to these files.
+        // Resolve symbolic links first, because the broker also follows them for these files.
         let path = data_dir.path.join(file);
         let bytes = path.canonicalize().and_then(|path| records::read_small_file(&path, bytes_max));
         match bytes.map(|bytes| bytes.map_or(Ok(()), |bytes| check(&bytes))) {

@@ -35,8 +35,8 @@ impl Summary {
         self.bucket_only_offsets = self.bucket_only_offsets.saturating_add(evicted);
     }
 
-    /// Prints the summary line. It avoids the names of the verdicts, because scripts search the
-    /// output for them.
+    /// Prints the summary line. It avoids the words `clean`, `torn_tail` and `corrupt`, because
+    /// scripts search the output for them to find the verdicts on files.
     pub(super) fn print(&self, session: &mut Session) -> io::Result<()> {
         let partitions = Count(self.partitions, "partition");
         let segments = Count(self.segments, "segment");

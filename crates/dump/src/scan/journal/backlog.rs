@@ -268,8 +268,8 @@ impl Backlog {
                 backlog.records.push((Rc::clone(journal), record.clone()));
             }
         }
-        // While an engine runs, a gap before its records may be due to retention or a purge, and is
-        // not a loss.
+        // While an engine runs, offsets that are missing between the segments and the journal
+        // records may have just been removed by retention or a purge, so they do not count as lost.
         if !is_live {
             backlog.lost = replay.lost;
         }

@@ -1,9 +1,9 @@
 //! Reads a journal while an engine writes it, one group (the records of one write) at a time. Only
 //! one read window is in memory.
 //!
-//! An engine overwrites a group only after its batches are in their segments and the head's `start`
-//! has passed it. A reader that was overtaken therefore continues at `start`, and finds the rest in
-//! the segments.
+//! An engine overwrites a group only after its batches are in their segments and the `start`
+//! position in the file header has moved past it. A reader that has fallen that far behind
+//! therefore continues at `start`, and finds the batches that it missed in the segments.
 
 use corelog_format::layout::journal_group as group;
 use corelog_format::{Batch, JOURNAL_RING_AT, JournalHead};
@@ -18,7 +18,8 @@ use crate::source::discover::Segment;
 use crate::source::map::AccessPattern;
 use crate::source::{AccessOptions, Source};
 
-/// A longer group counts as damage. An engine's groups have at most 512 KiB.
+/// A longer record group (the records of one journal write) counts as damage. An engine writes at
+/// most 512 KiB per group.
 const GROUP_BYTES_MAX: u64 = 64 << 20;
 /// Read-ahead begins after this many bytes, so that a quiet journal costs only small reads.
 const READ_AHEAD_AFTER: u64 = 32 << 10;
@@ -55,8 +56,8 @@ impl JournalFeed {
     pub(crate) fn open(file: Segment, access: AccessOptions) -> Result<JournalFeed, Failure> {
         let source = file.open(access)?;
         source.bypass_page_cache();
-        // The head's `synced` lags and is not updated after a crash, so take the value from a scan
-        // of the groups.
+        // The synced position in the file header lags behind the real one, and stays behind after a
+        // crash. If no engine is running, get the real position by scanning the journal.
         let synced = if source.is_live() { 0 } else { Journal::read(&file, access)?.ring.synced };
         let (has_lost_head, was_loss_reported) = (false, false);
         Ok(JournalFeed {
@@ -70,8 +71,8 @@ impl JournalFeed {
         })
     }
 
-    /// Whether the open file is still at its path. It is not once a restarted engine has replayed
-    /// and removed it.
+    /// Whether the open file is still at its path. False once a restarted engine has replayed and
+    /// removed it.
     pub(crate) fn is_current(&self) -> bool {
         self.source.is_at(&self.file.path)
     }
@@ -86,12 +87,12 @@ impl JournalFeed {
         self.position.max(self.start)
     }
 
-    /// Moves back to the group at `position`, if the feed is already past it.
+    /// Moves back to the record group at `position`, if the read position is already past it.
     pub(crate) fn rewind(&mut self, position: u64) {
         self.position = self.position.min(position);
     }
 
-    /// Returns the journal's current end position, reading only the newest groups. The feed's
+    /// Returns the journal's current end position, reading only the newest record groups. The read
     /// position does not change.
     pub(crate) fn end(&mut self, session: &mut Session) -> Result<u64, Failure> {
         let Some(head) = self.head(session)? else { return Ok(0) };
@@ -124,7 +125,8 @@ impl JournalFeed {
             self.position = found.as_ref().map_or(position + BLOCK as u64, |it| it.next);
             found.into_iter().flat_map(|it| it.records).try_for_each(|it| on(session, it))?;
             if !is_intact && !is_in_damage {
-                // The group was not damaged if the engine has reused its space since the head was read.
+                // The engine may have reused this group's space since the file header was read. The
+                // invalid bytes are then not damage.
                 if self.head(session)?.is_none_or(|now| now.start > position) {
                     return Ok(true);
                 }
@@ -137,13 +139,14 @@ impl JournalFeed {
         Ok(self.position >= limit)
     }
 
-    /// Reads the head again. Returns `None` while the file is being created, or if the head is lost.
+    /// Returns `None` while the file is being created, or if its header is unusable.
     fn head(&mut self, session: &mut Session) -> Result<Option<JournalHead>, Failure> {
         if self.has_lost_head {
             return Ok(None);
         }
         self.source.set_pattern(AccessPattern::Sparse);
-        // The first attempt may coincide with the first write of the head.
+        // Try twice, because the first read may race with the engine's initial write of the file
+        // header.
         for _ in 0..2 {
             self.source.refresh()?;
             match read_head(&self.file, &mut self.source)? {

@@ -1,9 +1,9 @@
 //! Reads one journal file. Its ring is in memory only during the scan; batches are read again on
 //! demand.
 //!
-//! A running engine overwrites the ring below the head's `start` and extends it above `synced`. So
-//! invalid data counts as damage only between `start`, as seen after the read, and `synced`, as
-//! seen before the read.
+//! The file header holds the positions `start` and `synced`. A running engine overwrites the ring
+//! below `start` and extends it above `synced`. So invalid data counts as damage only between
+//! `start`, as seen after the read, and `synced`, as seen before the read.
 
 use std::cell::RefCell;
 use std::ops::Range;
@@ -27,13 +27,12 @@ use crate::source::{AccessOptions, Source, SymlinkPolicy};
 #[derive(Debug)]
 pub(crate) struct Journal {
     pub(crate) file: Segment,
-    /// The length of the file.
     pub(crate) bytes: u64,
     /// Whether an engine holds the file's lock, or the file changed during the read.
     pub(crate) is_live: bool,
     pub(crate) head: HeadState,
-    /// Whether one of the head's two slots is damaged. This loses nothing, because the other is
-    /// valid.
+    /// Whether one of the file header's two slots is damaged. This loses nothing, because the other
+    /// is valid.
     pub(crate) has_damaged_slot: bool,
     pub(crate) ring: Ring,
     /// The number of bytes that the device failed to read.
@@ -41,17 +40,18 @@ pub(crate) struct Journal {
     reader: RefCell<Option<Source>>,
 }
 
-/// The state of the head at the start of a journal file.
+/// The state of the header at the start of a journal file.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum HeadState {
     Valid(JournalHead),
     /// The file holds only zeros: its creation was not completed.
     Blank,
-    /// The head is unusable for this reason, so no record can be identified.
+    /// Holds the reason why the header is unusable. Without it, no record can be identified.
     Lost(String),
 }
 
-/// The contents of the journal's ring. Ranges are journal positions.
+/// The contents of the journal's ring. Positions are logical: they keep growing when the ring wraps
+/// around.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Ring {
     /// Sorted by incarnation, then by position.
@@ -72,8 +72,8 @@ impl Journal {
             if first.is_live || first.verdict() == Verdict::Clean {
                 return Ok(first);
             }
-            // The lock of an engine in another container is not visible. Read again: real damage
-            // gives the same result.
+            // The apparent damage may be a concurrent write by an engine in another container,
+            // whose lock is not visible here. Read again: real damage gives the same result twice.
             source.refresh()?;
             let second = Journal::read_once(file, source, false)?;
             if first.head == second.head && first.ring == second.ring {

@@ -1,5 +1,6 @@
-//! Journals: `file` reads one, `set` finds those of a directory, and `backlog` compares their records
-//! with a partition's segments. `merge` reads both as one log, and `feed` reads a journal as it grows.
+//! Reads journals. `file` reads one journal, `directory` finds all journals in a directory, and
+//! `backlog` compares their records with a partition's segments. `merge` reads a backlog and the
+//! segments as one log, and `follower` reads a journal as it grows.
 
 pub(crate) mod backlog;
 pub(crate) mod feed;

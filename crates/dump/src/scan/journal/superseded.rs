@@ -29,8 +29,9 @@ pub(super) fn superseded_from(
     let names = Vec::from_iter(entries.filter_map(|(it, _)| it.file_name().into_string().ok()));
     let mut forks = Vec::from_iter(names.iter().filter_map(|it| Some(Fork::parse(it)?.offset)));
     forks.sort_unstable();
-    // If the segment was started after a loss, the timestamp in the durable mark is only an upper
-    // bound.
+    // If the durable mark's segment was started after data was lost, `mark.last_timestamp` is only
+    // an upper bound and not the timestamp of a real batch. It then cannot show that offsets were
+    // reassigned.
     let may_follow_loss = forks.last() >= Some(&mark.next_offset)
         || names.iter().any(|it| matches!(SegmentNote::parse(it), Some((_, SegmentNote::Damaged))));
     for fork in forks.into_iter().filter(|fork| *fork < end_offset(last)) {
