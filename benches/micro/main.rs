@@ -5,11 +5,11 @@
 
 mod allocations;
 mod durable;
-mod hop;
+mod cross_shard_requests;
 mod journal;
-mod memory;
+mod tail_buffer_polls;
 mod partitions;
-mod waits;
+mod long_polls;
 
 use std::env;
 use std::process::{Command, ExitCode};
@@ -24,11 +24,11 @@ type EntryPoint = fn() -> ExitCode;
 const BENCHMARKS: [(&str, EntryPoint); 7] = [
     ("allocations", allocations::main),
     ("durable", durable::main),
-    ("hop", hop::main),
+    ("hop", cross_shard_requests::main),
     ("journal", journal::main),
-    ("memory", memory::main),
+    ("memory", tail_buffer_polls::main),
     ("partitions", partitions::main),
-    ("waits", waits::main),
+    ("waits", long_polls::main),
 ];
 
 /// The environment variable that selects the benchmark in a child process and in its descendants.

@@ -28,7 +28,7 @@ mod doctor;
 mod engine_adapter;
 pub mod interrupt;
 pub mod latency;
-mod live;
+mod live_throughput;
 mod machine;
 pub mod micro;
 mod output_file;

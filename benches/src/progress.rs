@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use indicatif::style::ProgressTracker;
 use indicatif::{HumanDuration, ProgressBar, ProgressDrawTarget, ProgressState, ProgressStyle};
 
-use crate::live::{LiveCounters, RecentThroughput};
+use crate::live_throughput::{LiveCounters, RecentThroughput};
 
 /// How often the line and its elapsed time are redrawn.
 const TICK: Duration = Duration::from_millis(250);

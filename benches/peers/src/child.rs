@@ -13,7 +13,7 @@ use crate::BoxError;
 use crate::args::ChildArgs;
 use crate::logs::{self, Log};
 use crate::producer::{self, Timings, histogram};
-use crate::usage::{UsageSnapshot, allocated_bytes, peak_memory};
+use crate::resource_usage::{UsageSnapshot, allocated_bytes, peak_memory};
 use crate::workload::{Checker, Workload};
 
 /// Runs the measurement and prints its results as JSON.

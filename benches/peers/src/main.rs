@@ -14,7 +14,7 @@ mod rounds;
 mod table;
 #[cfg(test)]
 mod tests;
-mod usage;
+mod resource_usage;
 mod workload;
 
 use std::process::ExitCode;

@@ -13,7 +13,7 @@ use crate::BoxError;
 use crate::args::RunArgs;
 use crate::logs::LogKind;
 use crate::table::{self, Row};
-use crate::usage::has_ext4_journal;
+use crate::resource_usage::has_ext4_journal;
 use crate::workload::{Class, WorkloadSize};
 
 /// Measures the selected classes and logs, and prints the tables.

@@ -7,7 +7,7 @@ use corelog::machine::Runtime;
 
 use super::WorkDirArgs;
 use super::journal::JournalArgs;
-use super::log::LogArgs;
+use super::topic_storage::LogArgs;
 use super::run::{default_shards, sizes};
 use super::units::RangeArg;
 use crate::ceiling::Shape;

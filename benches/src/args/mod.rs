@@ -1,15 +1,15 @@
 //! The command line, with one file per command. Scripts rely on the flag names. Contradictory flags
 //! are rejected here.
 
-mod block;
-mod ceiling;
+mod block_size;
+mod raw_io_baseline;
 mod compare;
 mod crash;
-mod fio;
+mod fio_hints;
 mod help;
-mod ineffective;
+mod ineffective_options;
 mod journal;
-mod log;
+mod topic_storage;
 mod output;
 mod percentiles;
 mod rate;
@@ -21,13 +21,13 @@ mod work_dir;
 use clap::{Parser, Subcommand};
 use clap_complete::Shell;
 
-pub(crate) use self::block::BlockSize;
-pub(crate) use self::ceiling::CeilingArgs;
+pub(crate) use self::block_size::BlockSize;
+pub(crate) use self::raw_io_baseline::CeilingArgs;
 pub(crate) use self::compare::{
     CompareArgs, DoctorArgs, FileList, MovedArgs, ReportArgs, SchemaArgs,
 };
 pub(crate) use self::crash::CrashArgs;
-pub(crate) use self::ineffective::GivenOptions;
+pub(crate) use self::ineffective_options::GivenOptions;
 pub(crate) use self::output::OutputArgs;
 pub(crate) use self::percentiles::Percentiles;
 pub(crate) use self::run::RunArgs;

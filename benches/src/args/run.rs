@@ -7,7 +7,7 @@ use corelog::machine::{Resources, Runtime};
 use corelog_format::{BATCH_HEADER_LEN, FRAME_HEADER_LEN};
 
 use super::journal::JournalArgs;
-use super::log::LogArgs;
+use super::topic_storage::LogArgs;
 use super::units::{DurationArg, RangeArg};
 use super::{BlockSize, OutputArgs, Percentiles, WorkDirArgs};
 use crate::ceiling::Shape;

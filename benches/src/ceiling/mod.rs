@@ -9,18 +9,18 @@
 mod buffers;
 mod file;
 mod iops;
-mod matched;
-pub(crate) mod pairs;
+mod workload_matched;
+pub(crate) mod paired_runs;
 mod parallel;
-mod probe;
+mod uring_probe;
 mod ring;
-mod scattered;
+mod scattered_writes;
 mod sequential;
 pub(crate) mod sweep;
 mod sync_schedule;
-mod synced;
-mod synced_many;
-mod threads;
+mod synced_writes;
+mod concurrent_synced_writes;
+mod blocking_io_pool;
 
 use std::fmt;
 use std::io;
@@ -28,18 +28,18 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crate::interrupt::Interrupt;
-use crate::live::LiveCounters;
+use crate::live_throughput::LiveCounters;
 
 pub use buffers::Pages;
 pub(crate) use buffers::{BLOCK_BYTES, BufferSlots};
 pub(crate) use iops::Iops;
-pub(crate) use matched::MatchedBaseline;
-pub(crate) use probe::{UringCapabilities, uring_capabilities};
+pub(crate) use workload_matched::MatchedBaseline;
+pub(crate) use uring_probe::{UringCapabilities, uring_capabilities};
 pub use ring::Granted;
 pub(crate) use ring::Ring;
 pub(crate) use sync_schedule::SyncPlan;
-pub use synced::{Method, Synced};
-pub use synced_many::{Layout, Many, ManySynced};
+pub use synced_writes::{Method, Synced};
+pub use concurrent_synced_writes::{Layout, Many, ManySynced};
 
 /// The request size, queue depth and parallelism of a sequential measurement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -145,7 +145,7 @@ impl Ceiling {
     /// Returns the writes per second when each ring appends round-robin to `files` new,
     /// preallocated files (at least 1). Each file has at most one request in flight.
     pub fn scattered(&self, files: usize, shape: Shape) -> Result<f64, CeilingError> {
-        scattered::measure(self, files, shape)
+        scattered_writes::measure(self, files, shape)
     }
 
     /// Measures a cold sequential read of the files that `write_once` wrote with the same
@@ -184,12 +184,12 @@ impl Ceiling {
     /// Measures the latency of small synced overwrites, one at a time, with each of the
     /// `sync_methods`. Stops after `samples` writes per method, or once `budget` has passed.
     pub fn synced_once(&self, samples: u32, budget: Duration) -> Result<Synced, CeilingError> {
-        synced::measure(self, samples, budget)
+        synced_writes::measure(self, samples, budget)
     }
 
     /// Measures small synced overwrites for `time`, with many in flight.
     pub fn synced_many(&self, many: Many, time: Duration) -> Result<ManySynced, CeilingError> {
-        synced_many::measure(self, many, time)
+        concurrent_synced_writes::measure(self, many, time)
     }
 
     /// Removes the large files that the sequential and mixed measurements created.

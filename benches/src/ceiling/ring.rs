@@ -15,7 +15,7 @@ use io_uring::squeue::Flags;
 use io_uring::{IoUring, opcode, types};
 
 use super::buffers::{BufferSlots, Pages};
-use super::threads::{self, BlockingIoPool, BlockingRequest};
+use super::blocking_io_pool::{self, BlockingIoPool, BlockingRequest};
 
 /// Set in `user_data` for the fdatasync of a linked write and sync. The remaining bits are the slot
 /// number.
@@ -90,7 +90,7 @@ impl Ring {
         slots: BufferSlots,
         register_buffers: bool,
     ) -> io::Result<Ring> {
-        if threads::uses_blocking_threads() {
+        if blocking_io_pool::uses_blocking_threads() {
             return Ring::with_thread_pool(files, slots);
         }
         // Two entries per slot, because a write with a linked sync needs two.

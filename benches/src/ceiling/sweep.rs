@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::threads::uses_blocking_threads;
+use super::blocking_io_pool::uses_blocking_threads;
 use super::{Ceiling, CeilingError, Granted, Many, Shape, Step, Synced};
 use crate::args::CeilingArgs;
 use crate::latency::Latency;

@@ -1,9 +1,9 @@
 //! Command dispatch: selects the measurement and its directory, and sets the exit status.
 
-mod about;
-mod offline;
+mod documentation_commands;
+mod analysis_commands;
 mod outputs;
-mod wrap;
+mod line_wrap;
 
 use std::error::Error;
 use std::process::ExitCode;
@@ -24,7 +24,7 @@ use crate::cli::outputs::{Outputs, notify, notify_unwrapped, notify_warnings, pr
 use crate::crash;
 use crate::engine_adapter::engine::CorelogOpener;
 use crate::interrupt::{Interrupt, SlowStopGuard};
-use crate::live::LiveCounters;
+use crate::live_throughput::LiveCounters;
 use crate::machine::{Load, Machine, Mount};
 use crate::place::{Place, PlaceError};
 use crate::progress::Progress;
@@ -61,13 +61,13 @@ pub fn main() -> ExitCode {
         Command::AppendUntilKilled(args) => {
             crash::append_until_killed(&args).map(|()| ExitCode::SUCCESS).map_err(Into::into)
         }
-        Command::Compare(args) => offline::compare(&args),
-        Command::Moved(args) => offline::moved(&args, &given),
-        Command::Doctor(args) => offline::doctor(&args),
-        Command::Report(args) => offline::report(&args),
-        Command::Schema(args) => about::schema(&args),
-        Command::Completions { shell } => about::completions(shell),
-        Command::Man { command } => about::man(command.as_deref()),
+        Command::Compare(args) => analysis_commands::compare(&args),
+        Command::Moved(args) => analysis_commands::moved(&args, &given),
+        Command::Doctor(args) => analysis_commands::doctor(&args),
+        Command::Report(args) => analysis_commands::report(&args),
+        Command::Schema(args) => documentation_commands::schema(&args),
+        Command::Completions { shell } => documentation_commands::completions(shell),
+        Command::Man { command } => documentation_commands::man(command.as_deref()),
     };
     match done {
         Ok(code) => code,

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{FileType, fstat};
 use serde_json::Value;
 
-use super::wrap::wrap;
+use super::line_wrap::wrap;
 use crate::args::{OutputArgs, WorkDirArgs};
 use crate::output_file::{self, is_stdout, write};
 use crate::report::{Report, html};
@@ -79,7 +79,7 @@ impl Outputs {
     pub(crate) fn write_series(&self, preset: Preset, points: &[Value]) -> Result<(), String> {
         self.write_json(&serde_json::json!(points))?;
         let Some(path) = &self.html else { return Ok(()) };
-        write(path, |out| out.write_all(html::series::page(preset, points).as_bytes()))
+        write(path, |out| out.write_all(html::multi_run_page::page(preset, points).as_bytes()))
     }
 
     /// Writes all requested outputs of a run. The JSON is written first, because it contains the
@@ -157,7 +157,7 @@ pub(crate) fn parse_json(path: &Path) -> Result<Value, String> {
 }
 
 pub(crate) fn check_schema(path: &Path, value: Value) -> Result<Value, String> {
-    if let Some(preset) = value.as_array().and_then(|points| html::series::detect_preset(points)) {
+    if let Some(preset) = value.as_array().and_then(|points| html::multi_run_page::detect_preset(points)) {
         let (path, name) = (path.display(), preset.name());
         return Err(format!("{path} is a result of `run {name}`, which only `report` reads"));
     }

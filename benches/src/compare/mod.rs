@@ -6,9 +6,9 @@
 //! values are compared, without an interval.
 
 mod environment;
-mod gate;
+mod fail_if;
 mod metrics;
-mod moved;
+mod microbenchmarks;
 mod text;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,8 +23,8 @@ use crate::units::{format_number, format_percent, format_time};
 use crate::usage::STEADY_LAPS;
 
 pub(crate) use environment::EnvironmentDifference;
-pub(crate) use gate::{Gate, GateResult};
-pub(crate) use moved::compare_micro_results;
+pub(crate) use fail_if::{Gate, GateResult};
+pub(crate) use microbenchmarks::compare_micro_results;
 
 /// If both sides have at least this many runs, whole runs are the samples instead of rounds.
 const MIN_RUNS_AS_SAMPLES: usize = 4;

@@ -6,7 +6,7 @@
 //! Deriving a batch recomputes only one frame's checksum, so a producer spends its time on
 //! appending. The `check` module verifies the batches that are read back.
 
-mod outbox;
+mod batch_buffer_pool;
 mod template;
 
 use std::ops::Range;
@@ -14,7 +14,7 @@ use std::ops::Range;
 use corelog_format::{BatchHeader, BuildError, FRAME_HEADER_LEN};
 use corelog_io::sim::Rng;
 
-pub use self::outbox::Outbox;
+pub use self::batch_buffer_pool::Outbox;
 use self::template::Template;
 
 /// The number of templates if all batches have the same size. A few are enough: batches start at

@@ -15,7 +15,7 @@ use crate::engine_adapter::{
     Ack, EngineOpener, EngineRequirements, JournalOptions, LogOptions, Topic,
 };
 use crate::interrupt::Interrupt;
-use crate::live::LiveCounters;
+use crate::live_throughput::LiveCounters;
 use crate::phases::RoundContext;
 use crate::phases::plan::{Plan, SentCounts};
 use crate::phases::produce::{self, ProducerLoad, StartBarrier};

@@ -7,7 +7,7 @@
 //! memory, but not data already passed to the device, so this tests the guarantee of
 //! `Ack::Written`. `corelog-powercut` tests power cuts.
 
-mod check;
+mod verification;
 mod child;
 mod report;
 mod writer_process;
@@ -22,7 +22,7 @@ use crate::engine_adapter::engine::CorelogOpener;
 use crate::engine_adapter::{Engine, EngineOpener, EngineRequirements};
 use crate::interrupt::Interrupt;
 use crate::latency::Latency;
-use crate::live::LiveCounters;
+use crate::live_throughput::LiveCounters;
 use crate::phases::RoundContext;
 use crate::phases::plan::SentCounts;
 use crate::place::Place;
@@ -30,7 +30,7 @@ use crate::run::kept_rounds::KeptRoundRecord;
 use crate::run::{RunEndReason, Settings};
 use crate::run_error::RunError;
 
-pub(crate) use self::check::check;
+pub(crate) use self::verification::check;
 pub(crate) use self::child::{ChildArgs, append_until_killed};
 pub(crate) use self::writer_process::{KilledProcess, WriterProcess};
 

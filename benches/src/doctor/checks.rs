@@ -1,6 +1,6 @@
 //! The checks: they evaluate the collected facts and give advice.
 
-use super::trial::RawIoResult;
+use super::disk_probe::RawIoResult;
 use super::{Check, CheckStatus, Observations};
 use crate::machine::{Limit, Load, Machine};
 use crate::size::{format_block_size, format_bytes};

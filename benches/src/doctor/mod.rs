@@ -5,7 +5,7 @@
 //! checks are a pure function of those facts, so tests can simulate any machine.
 
 mod checks;
-mod trial;
+mod disk_probe;
 
 use std::io::{self, Write};
 use std::path::Path;
@@ -18,7 +18,7 @@ use crate::place::Place;
 use crate::report::SCHEMA_VERSION;
 
 use checks::checks;
-use trial::DiskTrial;
+use disk_probe::DiskTrial;
 
 /// The facts about the machine and the disk that the checks evaluate.
 #[derive(Debug, Clone, Default)]

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::trial::RawIoResult;
+use super::disk_probe::RawIoResult;
 use super::*;
 use crate::ceiling::UringCapabilities;
 use crate::machine::{Alignment, Cgroup, Cpu, Device, Limit, Memory, Mount, Space, UringSupport};

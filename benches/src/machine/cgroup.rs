@@ -3,7 +3,7 @@
 use corelog::machine::Cgroup;
 use serde_json::{Value, json};
 
-use super::text::limit_json;
+use super::kernel_files::limit_json;
 
 pub(super) fn to_json(cgroup: &Cgroup) -> Value {
     json!({

@@ -6,7 +6,7 @@ use std::thread;
 
 use serde_json::{Map, Value, json};
 
-use super::text::{Limit, field_value, limit_json, parse_kib, read, read_number, selected_option};
+use super::kernel_files::{Limit, field_value, limit_json, parse_kib, read, read_number, selected_option};
 
 /// The processors and their frequency settings.
 #[derive(Debug, Clone, Default, PartialEq)]

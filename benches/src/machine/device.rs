@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{CWD, stat};
 use serde_json::{Value, json};
 
-use super::text::{read, read_number, selected_option};
+use super::kernel_files::{read, read_number, selected_option};
 
 /// Sysfs reports device sizes in 512-byte units, regardless of the device's sector size.
 const SECTOR_BYTES: u64 = 512;

@@ -5,7 +5,7 @@ use std::{fmt, thread};
 
 use rustix::thread::{CpuSet, sched_getaffinity};
 
-use super::text;
+use super::kernel_files;
 
 const SAMPLE_DURATION: Duration = Duration::from_millis(200);
 const BUSY_CPU_THRESHOLD: f64 = 0.3;
@@ -32,9 +32,9 @@ impl Load {
 
     fn sample_once() -> Option<Load> {
         let allowed = sched_getaffinity(None).ok()?;
-        let before = text::read("/proc/stat")?;
+        let before = kernel_files::read("/proc/stat")?;
         thread::sleep(SAMPLE_DURATION);
-        let (after, average) = (text::read("/proc/stat")?, text::read("/proc/loadavg")?);
+        let (after, average) = (kernel_files::read("/proc/stat")?, kernel_files::read("/proc/loadavg")?);
         Load::parse(&before, &after, &average, |cpu| cpu < CpuSet::MAX_CPU && allowed.is_set(cpu))
     }
 

@@ -6,7 +6,7 @@ mod cpu;
 mod device;
 mod load;
 mod mount;
-mod text;
+mod kernel_files;
 
 use std::path::Path;
 
@@ -19,7 +19,7 @@ pub(crate) use cpu::{Cpu, Memory};
 pub(crate) use device::{Device, device_dir};
 pub(crate) use load::Load;
 pub(crate) use mount::{Alignment, Mount, Space};
-pub(crate) use text::Limit;
+pub(crate) use kernel_files::Limit;
 
 /// Facts about the CPU, kernel, file system and device under a directory.
 #[derive(Debug, Clone, Default)]
@@ -58,8 +58,8 @@ impl Machine {
         Machine {
             cpu: Cpu::detect(),
             memory: Memory::detect(),
-            kernel: text::read("/proc/sys/kernel/osrelease"),
-            os: text::read("/etc/os-release").and_then(|text| pretty_name(&text)),
+            kernel: kernel_files::read("/proc/sys/kernel/osrelease"),
+            os: kernel_files::read("/etc/os-release").and_then(|text| pretty_name(&text)),
             uring: UringSupport::detect(),
             cgroup: Cgroup::look(),
             file_system: Mount::of(dir),
@@ -132,7 +132,7 @@ impl Machine {
 
 impl UringSupport {
     fn detect() -> UringSupport {
-        let disabled = text::read_number("/proc/sys/kernel/io_uring_disabled");
+        let disabled = kernel_files::read_number("/proc/sys/kernel/io_uring_disabled");
         match uring_capabilities() {
             Ok(capabilities) => {
                 UringSupport { disabled, capabilities: Some(capabilities), setup_error: None }

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use rustix::fs::{AtFlags, CWD, StatxFlags, statvfs, statx};
 
-use super::text::read;
+use super::kernel_files::read;
 
 /// The mount that holds a directory.
 #[derive(Debug, Clone, PartialEq, Eq)]

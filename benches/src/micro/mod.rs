@@ -24,10 +24,10 @@
 //! and its results are meaningless. `cargo test` runs the benchmarks this way.
 
 mod allocator;
-mod blame;
+mod allocation_site;
 pub mod child;
 mod cpu;
-mod many;
+mod many_partitions;
 mod one_shard;
 mod options;
 pub mod process;
@@ -54,9 +54,9 @@ use crate::progress::Progress;
 pub use crate::size::journal_bytes;
 pub use crate::usage::{JournalUse, STEADY_LAPS};
 pub use allocator::{BenchAlloc, counted, traced};
-pub use blame::{Blamed, blame};
+pub use allocation_site::{Blamed, blame};
 pub use cpu::Cpu;
-pub use many::Many;
+pub use many_partitions::Many;
 pub use one_shard::{OneShard, engine, partition};
 pub use options::{HasOptions, Options};
 pub use table::{Ratio, Row, Sample, Table, Unit};
@@ -181,7 +181,7 @@ impl Run<'_> {
         ceiling: impl FnOnce() -> Result<C, Failed>,
         engine: impl FnOnce() -> Result<E, Failed>,
     ) -> Result<(C, E), Failed> {
-        crate::ceiling::pairs::run_pair(&self.place, round, ceiling, engine)
+        crate::ceiling::paired_runs::run_pair(&self.place, round, ceiling, engine)
     }
 
     /// Returns the path of data directory `number`, after removing any previous contents.

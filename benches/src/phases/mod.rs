@@ -14,9 +14,9 @@
 //!
 //! An interrupted phase returns the statistics collected so far.
 
-pub(crate) mod durable;
-pub(crate) mod files;
-pub(crate) mod follow;
+pub(crate) mod durable_producers;
+pub(crate) mod segment_verification;
+pub(crate) mod concurrent_consumers;
 pub(crate) mod phase_stats;
 pub(crate) mod plan;
 pub(crate) mod poll;
@@ -27,7 +27,7 @@ use std::time::Duration;
 
 use crate::content::Content;
 use crate::interrupt::Interrupt;
-use crate::live::LiveCounters;
+use crate::live_throughput::LiveCounters;
 
 /// The state that all phases of a round share.
 #[derive(Debug, Clone, Copy)]

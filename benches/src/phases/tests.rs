@@ -14,7 +14,7 @@ use super::schedule::{Arrivals, Schedule};
 use crate::content::Content;
 use crate::engine_adapter::{Engine, EngineError, Records, Topic};
 use crate::interrupt::Interrupt;
-use crate::live::LiveCounters;
+use crate::live_throughput::LiveCounters;
 use crate::phases::plan::{Plan, SentCounts};
 use crate::run_error::RunError;
 

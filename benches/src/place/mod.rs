@@ -4,8 +4,8 @@
 //! therefore be absent, empty or marked by an earlier run, and only entries with names that the
 //! benchmark uses are ever removed from it.
 
-mod leftovers;
-mod removal;
+mod abandoned_dirs;
+mod parallel_removal;
 
 use std::ffi::OsStr;
 use std::fmt;
@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{FallocateFlags, FlockOperation, fallocate, flock, fstatvfs};
 
-use self::removal::remove_tree;
+use self::parallel_removal::remove_tree;
 
 /// The name of the file that marks a directory as belonging to the benchmark.
 const MARKER: &str = "corelog-bench.marker";
@@ -48,7 +48,7 @@ impl Place {
         let Some(dir) = dir else { return Place::create_in(Path::new("."), keep) };
         let path = std::path::absolute(dir)
             .map_err(|source| PlaceError::new(dir, WorkDirFailure::Create(source)))?;
-        let mut leftovers = leftovers::remove_abandoned_dirs(dir);
+        let mut leftovers = abandoned_dirs::remove_abandoned_dirs(dir);
         let created_directory = match fs::read_dir(&path) {
             Ok(mut entries) => {
                 let is_empty =
@@ -77,8 +77,8 @@ impl Place {
     /// Creates and locks a new directory in `parent`, after removing any directories that killed
     /// runs left there.
     pub(crate) fn create_in(parent: &Path, keep: bool) -> Result<Place, PlaceError> {
-        let leftovers = leftovers::remove_abandoned_dirs(parent);
-        let dir = parent.join(leftovers::unique_dir_name());
+        let leftovers = abandoned_dirs::remove_abandoned_dirs(parent);
+        let dir = parent.join(abandoned_dirs::unique_dir_name());
         let path = std::path::absolute(&dir)
             .map_err(|source| PlaceError::new(&dir, WorkDirFailure::Create(source)))?;
         fs::create_dir(&path)

@@ -5,7 +5,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use serde_json::{Map, Value, json};
 
-use super::curve::{curve_points, percentiles};
+use super::percentile_curve::{curve_points, percentiles};
 use super::{Report, SCHEMA_VERSION, with_summaries};
 use crate::ceiling::sweep::granted_json;
 use crate::results::{INTERVAL, Pacing, Phase, PhaseRound, ThroughputSeries};

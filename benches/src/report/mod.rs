@@ -5,20 +5,20 @@
 //! rendered from the JSON, so it shows nothing that scripts cannot read.
 
 mod csv;
-mod curve;
-pub(crate) mod hdr;
+mod percentile_curve;
+pub(crate) mod hdr_histogram;
 pub(crate) mod html;
 mod json;
 pub(crate) mod schema;
 mod summary;
 mod text;
 mod utilisation;
-mod validity;
+mod validity_warnings;
 pub(crate) mod warnings;
 
 use std::time::SystemTime;
 
-pub(crate) use curve::percentiles;
+pub(crate) use percentile_curve::percentiles;
 pub(crate) use json::{end_reason_name, program_json};
 pub(crate) use summary::with_summaries;
 

@@ -62,7 +62,7 @@ mod tests {
     use crate::args::{Cli, Command, Percentiles};
     use crate::engine_adapter::engine::CorelogOpener;
     use crate::interrupt::Interrupt;
-    use crate::live::LiveCounters;
+    use crate::live_throughput::LiveCounters;
     use crate::machine::Machine;
     use crate::report::Report;
 

@@ -10,9 +10,9 @@ use serde_json::{Value, json};
 
 use crate::content::{Content, Sizes};
 use crate::interrupt::Interrupt;
-use crate::live::LiveCounters;
+use crate::live_throughput::LiveCounters;
 use crate::phases::RoundContext;
-use crate::phases::files::{self, StoredTopic, topic_dir};
+use crate::phases::segment_verification::{self, StoredTopic, topic_dir};
 use crate::phases::phase_stats::PhaseStats;
 use crate::phases::plan::SentCounts;
 use crate::place::Place;
@@ -83,7 +83,7 @@ impl KeptRoundRecord {
             producers: self.sent.producers(),
             has_retention: self.has_retention,
         };
-        files::run(context, topic)
+        segment_verification::run(context, topic)
     }
 
     fn to_json(&self) -> Value {

@@ -4,20 +4,20 @@
 //! ratio is the median of the rounds' ratios. Gradual changes in the device's speed therefore
 //! cancel out. `preset` and `settings` define what a round does, and `round` executes it.
 
-mod fit;
+mod disk_fit;
 pub(crate) mod kept_rounds;
 pub(crate) mod preset;
 mod round;
 pub(crate) mod scale;
 pub(crate) mod series;
 mod settings;
-mod space;
+mod disk_space;
 pub(crate) mod sweep;
 
 use std::io::ErrorKind;
 use std::time::{Duration, Instant};
 
-pub(crate) use self::fit::fit_to_disk;
+pub(crate) use self::disk_fit::fit_to_disk;
 use self::preset::Step;
 use self::round::RoundRunner;
 pub(crate) use self::settings::{Rate, Settings};
@@ -25,7 +25,7 @@ use crate::ceiling::{Ceiling, Granted, Iops, MatchedBaseline, Synced};
 use crate::content::Content;
 use crate::engine_adapter::EngineOpener;
 use crate::interrupt::Interrupt;
-use crate::live::LiveCounters;
+use crate::live_throughput::LiveCounters;
 use crate::phases::plan::Plan;
 use crate::place::Place;
 use crate::results::Phase;

@@ -12,7 +12,7 @@ mod journal;
 mod leftovers;
 mod options;
 mod overwrite;
-mod partial;
+mod partial_results;
 mod presets;
 mod reports;
 mod schema;

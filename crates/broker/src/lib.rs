@@ -38,12 +38,12 @@ mod losses;
 mod net;
 mod private_dir;
 mod private_file;
-mod process;
-mod root;
+mod process_stats;
+mod root_user;
 mod scrape;
 mod serve;
 mod session;
-mod shared;
+mod shared_state;
 mod sync;
 mod tier;
 mod tier_commands;
@@ -62,7 +62,7 @@ pub use limits::ClientsMay;
 pub use log::{Log, LogFormat, LogLevel, UnknownWord, log_to_stderr};
 pub use losses::{LossError, LossOptions, resolve_losses};
 pub use net::tls::TlsError;
-pub use root::{PASSWORD_VARIABLE, PasswordLength, RootPassword};
+pub use root_user::{PASSWORD_VARIABLE, PasswordLength, RootPassword};
 pub use tier::TierOptions;
 pub use tier_commands::{
     ProcedureError, RestoreError, hand_over, restore, restore_read_only, take_over,

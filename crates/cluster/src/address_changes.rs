@@ -12,7 +12,7 @@ use openraft::ChangeMembers;
 use openraft::async_runtime::WatchReceiver;
 
 use crate::net::{IO_TIMEOUT, Request, request};
-use crate::shared::RunningNode;
+use crate::shared_state::RunningNode;
 use crate::{Addresses, events};
 
 const SEARCH_INTERVAL: Duration = Duration::from_millis(400);

@@ -9,10 +9,10 @@ use std::time::Duration;
 use openraft::ChangeMembers;
 use openraft::async_runtime::WatchReceiver;
 
-use crate::action::{Action, AttemptOutcome};
+use crate::admin_action::{Action, AttemptOutcome};
 use crate::entry::{ApplyOutcome, ClusterLevel, Command};
 use crate::net::{Reply, Request, query_levels, request};
-use crate::shared::{RunningNode, Shared};
+use crate::shared_state::{RunningNode, Shared};
 use crate::store::WAITING_FOR_PEER;
 use crate::{Addresses, Member, Role, Status, address_changes, monitor};
 

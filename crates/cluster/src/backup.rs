@@ -8,7 +8,7 @@ use corelog::Client;
 use corelog::backup::Expected;
 use openraft::async_runtime::WatchReceiver;
 
-use crate::shared::RunningNode;
+use crate::shared_state::RunningNode;
 use crate::store::WAITING_FOR_PEER;
 use crate::store::backup::{ProcessState, backup_requirements};
 use crate::{Cluster, Role};

@@ -56,7 +56,7 @@ pub(crate) fn newer_release_error(what: &str) -> io::Error {
 
 /// Serde functions for an optional last field of a message. Older releases neither send the field
 /// nor read it.
-pub(crate) mod trailing {
+pub(crate) mod optional_last_field {
     use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
     pub(crate) fn serialize<T: Serialize, S: Serializer>(

@@ -15,9 +15,9 @@ use tokio::sync::oneshot;
 
 use crate::entry::{ApplyOutcome, Command, PartitionIncarnation, UnstampedBatch};
 use crate::error::{COMMAND_BYTES_MAX, WriteError};
-use crate::shared::Shared;
+use crate::shared_state::Shared;
 use crate::sync::lock;
-use crate::{Status, coordinator, retention};
+use crate::{Status, engine_callbacks, retention};
 
 /// Changes the state of a cluster through its [`Node`](crate::Node). It is cheap to clone, and its
 /// futures work on any thread and runtime. Dropping a future does not cancel a change that was
@@ -193,7 +193,7 @@ impl Cluster {
         offsets: Range<u64>,
     ) -> io::Result<()> {
         let node = self.0.running().ok_or_else(|| io::Error::other("this node has paused"))?;
-        node.runtime.clone().spawn(coordinator::replicate_loss(node, partition, offsets)).await?
+        node.runtime.clone().spawn(engine_callbacks::replicate_loss(node, partition, offsets)).await?
     }
 
     /// Returns the version of the [`Record`](crate::Record). Read the version before reading the

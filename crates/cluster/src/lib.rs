@@ -20,7 +20,7 @@
 //! `docs/cluster.md` is the operator's guide.
 #![forbid(unsafe_code)]
 
-mod action;
+mod admin_action;
 mod address_changes;
 mod admin;
 mod append_budget;
@@ -28,10 +28,10 @@ mod backup;
 mod canary;
 mod clock;
 mod codec;
-mod command;
-mod coordinator;
+mod admin_client;
+mod engine_callbacks;
 #[cfg(feature = "canary")]
-mod early_ack;
+mod early_ack_canary;
 mod entry;
 mod error;
 mod events;
@@ -44,14 +44,14 @@ mod health;
 mod monitor;
 mod net;
 mod node;
-mod offsets;
+mod consumer_offsets;
 mod replicate;
-mod reports;
+mod peer_reports;
 mod restore;
 mod retention;
 mod serve;
-mod shared;
-mod space;
+mod shared_state;
+mod disk_space;
 mod status;
 mod store;
 mod sync;
@@ -63,10 +63,10 @@ use std::time::Duration;
 
 use corelog::machine::{DirectIo, Runtime};
 
-pub use action::Action;
+pub use admin_action::Action;
 #[doc(hidden)]
 pub use backup::expected_in_backup;
-pub use command::{CommandError, administer};
+pub use admin_client::{CommandError, administer};
 pub use entry::Addresses;
 pub use error::WriteError;
 pub use handle::Cluster;

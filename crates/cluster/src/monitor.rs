@@ -13,9 +13,9 @@ use openraft::{Instant as _, RaftMetrics};
 use crate::clock::{ClockBounds, now_us, reached_by_majority};
 use crate::entry::{ClusterLevel, Types, batch_of};
 use crate::health::{self, Health, NodeView};
-use crate::shared::RunningNode;
+use crate::shared_state::RunningNode;
 use crate::sync::lock;
-use crate::{Member, Role, Status, events, space};
+use crate::{Member, Role, Status, events, disk_space};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 /// A checkpoint is also due after this many entries, or bytes of the Raft WAL.
@@ -248,7 +248,7 @@ fn majority_space_limit(node: &RunningNode, metrics: &Metrics) -> u64 {
         Some(
             peers
                 .details(id)
-                .map_or(u64::MAX, |(it, done)| space::send_limit(done, it.spare_bytes)),
+                .map_or(u64::MAX, |(it, done)| disk_space::send_limit(done, it.spare_bytes)),
         )
     };
     quorum_value(metrics, granted).unwrap_or(u64::MAX)

@@ -14,19 +14,19 @@ use corelog::replication::Proposal;
 use corelog::{Client, Engine, durable};
 use tokio::sync::{mpsc, watch};
 
-use crate::coordinator::NodeCoordinator;
+use crate::engine_callbacks::NodeCoordinator;
 use crate::entry::{ApplyOutcome, Command};
 use crate::error::COMMAND_BYTES_MAX;
 use crate::net::peers::Peers;
 use crate::replicate::peer::Network;
 use crate::serve::accept_all;
-use crate::shared::{Raft, RunningNode, Shared};
-use crate::space::DiskMonitor;
+use crate::shared_state::{Raft, RunningNode, Shared};
+use crate::disk_space::DiskMonitor;
 use crate::store::{Store, open_wal};
 use crate::sync::lock;
 use crate::{
     Cluster, DIRECTORY, Options, Record, Role, Status, WriteError, address_changes, canary,
-    monitor, offsets, reports, retention,
+    monitor, consumer_offsets, peer_reports, retention,
 };
 
 const RESTART_DELAY_MIN: Duration = Duration::from_millis(500);
@@ -236,11 +236,11 @@ impl NodeThread {
                 biased;
                 why = node.store.wait_for_failure() => Err(io::Error::other(why)),
                 () = node.restart.notified() => Ok(()),
-                result = offsets::synchronise(&node) => result,
+                result = consumer_offsets::synchronise(&node) => result,
                 result = monitor::watch(&node) => result,
                 result = disk_monitor.watch(&node.store, &node.shared.space) => result,
-                result = reports::count_missing(&node) => result,
-                () = reports::collect(&node) => Ok(()),
+                result = peer_reports::count_missing(&node) => result,
+                () = peer_reports::collect(&node) => Ok(()),
                 () = address_changes::search(&node) => Ok(()),
                 () = address_changes::commit_changes(&node) => Ok(()),
                 () = retention::run(&node) => Ok(()),

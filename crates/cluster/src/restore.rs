@@ -14,7 +14,7 @@ use futures_util::future::select_ok;
 use openraft::async_runtime::WatchReceiver;
 
 use crate::net::{IO_TIMEOUT, Reply, Request, request, unexpected_message};
-use crate::shared::RunningNode;
+use crate::shared_state::RunningNode;
 use crate::store::{StoredHistory, mark_lost};
 use crate::{DIRECTORY, Options, events};
 

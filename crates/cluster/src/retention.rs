@@ -9,7 +9,7 @@ use futures_util::future::join_all;
 use crate::WriteError;
 use crate::clock::{now_us, reached_by_majority};
 use crate::entry::{ApplyOutcome, ClusterLevel, Command, PartitionIncarnation};
-use crate::shared::RunningNode;
+use crate::shared_state::RunningNode;
 use crate::store::retry;
 use crate::sync::lock;
 

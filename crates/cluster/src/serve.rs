@@ -13,15 +13,15 @@ use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::task::JoinHandle;
 
-use crate::action::AttemptOutcome;
+use crate::admin_action::AttemptOutcome;
 use crate::codec::Coded;
 use crate::entry::{ClusterLevel, Types, batch_of, batch_of_mut};
 use crate::net::frame::{Connection, Reader, with_timeout};
 use crate::net::peers::{Query, Response};
 use crate::net::{IDLE_TIMEOUT, IO_TIMEOUT, LevelInfo, RaftCall, Reply, Request};
 use crate::replicate::snapshot;
-use crate::shared::{RunningNode, Shared};
-use crate::{admin, reports, restore};
+use crate::shared_state::{RunningNode, Shared};
+use crate::{admin, peer_reports, restore};
 
 /// The limits on connections that have not authenticated yet, and on authenticated ones.
 const HANDSHAKES_MAX: usize = 16;
@@ -217,7 +217,7 @@ async fn handle_queries(
         let query = reader.receive(*IDLE_TIMEOUT).await?;
         let respond = async {
             Ok(match query {
-                Query::Report(applied) => reports::report(node, applied),
+                Query::Report(applied) => peer_reports::report(node, applied),
                 Query::Committed(partition, offset) => {
                     node.store.serve_committed(partition, offset).await
                 }

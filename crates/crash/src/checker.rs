@@ -9,7 +9,7 @@ use corelog::error::{LockError, OpenError, PollError};
 use corelog::{Ack, Client, Engine, EngineBuilder, Limits, PartitionId, Poll};
 
 use crate::changes::read_snapshot;
-use crate::damage;
+use crate::damage_events;
 use crate::history::{History, Violation};
 use crate::ledger::Event;
 use crate::setup::{JournalStats, Setup};
@@ -153,7 +153,7 @@ pub fn check_directory_with_progress(
 
 fn check_no_damage_reported(history: &History) -> Result<(), Violation> {
     let violation = |event| Err(history.violation("no corruption after a crash", event));
-    damage::take_reported().map_or(Ok(()), violation)
+    damage_events::take_reported().map_or(Ok(()), violation)
 }
 
 fn open(history: &History, dir: &Path, setup: Setup) -> Result<Engine, Violation> {

@@ -24,7 +24,7 @@ use std::time::SystemTime;
 use corelog::{Ack, Appended, PartitionId};
 
 use crate::changes::{Change, StreamSnapshot, format_snapshot, parse_snapshot};
-use crate::content::BatchKey;
+use crate::batch_generator::BatchKey;
 use crate::setup::JournalStats;
 
 /// Something that happened in the process under test.

@@ -20,8 +20,8 @@
 
 pub mod changes;
 pub mod checker;
-pub mod content;
-pub mod damage;
+pub mod batch_generator;
+pub mod damage_events;
 pub mod history;
 pub mod hostile;
 pub mod kill;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use corelog::{Client, Engine, EngineBuilder};
 use corelog_io::sim::Rng;
 
-use crate::content::BatchGenerator;
+use crate::batch_generator::BatchGenerator;
 use crate::ledger::Event;
 
 /// Journal sizes small enough to wrap around within a short run. One size is not a power of two.

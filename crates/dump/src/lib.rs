@@ -30,7 +30,7 @@ use std::process::ExitCode;
 use clap::{CommandFactory, FromArgMatches};
 
 use crate::commands::args::Args;
-use crate::commands::options::Invocation;
+use crate::commands::option_rules::Invocation;
 
 /// Runs the command given on the command line, and returns the exit code.
 pub fn main() -> ExitCode {

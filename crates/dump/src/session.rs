@@ -10,7 +10,7 @@ use std::rc::Rc;
 use crate::failure::{EscapedPath, Failure};
 use crate::output::rows::RowStatus;
 use crate::output::style::Style;
-use crate::scan::journal::set::Journals;
+use crate::scan::journal::directory::Journals;
 use crate::source::AccessOptions;
 use crate::source::discover::Segment;
 

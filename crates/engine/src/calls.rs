@@ -1,6 +1,6 @@
 //! Requests in flight, and their results.
 
-pub use crate::api::change::Change;
+pub use crate::api::pending_change::Change;
 pub use crate::api::tail::{BlockingTail, Tail};
 pub use corelog_shard::{
     AppendCall, Batches, Call, FlushCall, Messages, PollCall, Producer, RecordBatch, WatermarksCall,

@@ -1,6 +1,6 @@
 //! Stored consumer offsets and consumer group membership.
 
-pub use crate::api::group_calls::{MemberPoll, MemberStore};
+pub use crate::api::member_futures::{MemberPoll, MemberStore};
 pub use crate::api::groups::Groups;
 pub use crate::groups::{Assignment, ClientId, GroupDetails, GroupId, Member, MemberInfo};
 pub use corelog_format::ConsumerKind;

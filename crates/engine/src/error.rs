@@ -21,7 +21,7 @@
 //! | `run_on_shard`, `spawn_joinable` | [`RunError`] |
 //! | `close` | [`CloseError`] |
 
-pub(crate) mod any;
+pub(crate) mod catch_all;
 
 pub use crate::api::error::{CloseError, ReopenError};
 pub use crate::api::hand_over::report::HandOverError;

@@ -156,7 +156,7 @@ mod topic;
 
 pub use api::builder::EngineBuilder;
 pub use api::client::Client;
-pub use api::context::ShardContext;
+pub use api::shard_context::ShardContext;
 pub use api::engine::Engine;
 pub use api::poll::Poll;
 pub use corelog_runtime::Pinning;
@@ -166,7 +166,7 @@ pub use corelog_runtime::file_system_name;
 pub use corelog_shard::Watchdog;
 #[doc(hidden)]
 pub use data_dir::{durable, quarantine::Quarantine, replace_file, volumes};
-pub use error::any::{Error, Result};
+pub use error::catch_all::{Error, Result};
 pub use limits::Limits;
 pub use topic::{TopicConfig, TopicUpdate};
 

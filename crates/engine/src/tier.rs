@@ -35,6 +35,6 @@ pub use crate::lifecycle::tier::settings::Tier;
 pub use crate::lifecycle::tier::take_over::report::{Adjustment, Divergence, TakenOver};
 pub use crate::lifecycle::tier::take_over::{OnDivergence, take_over};
 pub use crate::lifecycle::tier::worker::TierStatus;
-pub use crate::lifecycle::tier::worker::discard::CatalogConflict;
+pub use crate::lifecycle::tier::worker::catalog_conflict::CatalogConflict;
 pub use corelog_io::store;
 pub use corelog_storage::TierStats;

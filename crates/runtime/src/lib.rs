@@ -16,7 +16,7 @@
 //! | `polling` | whether a shard busy-polls before it sleeps |
 //! | `start_error` | startup failures |
 
-mod choice;
+mod runtime_selection;
 mod executor;
 mod fs;
 mod glommio;
@@ -29,7 +29,7 @@ mod start_error;
 #[cfg(test)]
 mod tests;
 
-pub use choice::{Runtime, UnknownRuntime};
+pub use runtime_selection::{Runtime, UnknownRuntime};
 pub use executor::clock::{RealClock, ticks};
 pub use executor::placement::{CpuPlacement, Pinning};
 pub use executor::spawn::{PanicHook, RealSpawn};
@@ -38,16 +38,16 @@ pub use executor::threads::{
     usable_cpus,
 };
 pub use executor::uring::{Facts as UringFacts, URING_OPERATIONS, UringError};
-pub use fs::direct::{DirectIo, DirectIoError, ProbeFallback};
+pub use fs::direct_io_probe::{DirectIo, DirectIoError, ProbeFallback};
 pub use fs::disk::{MemoryLimits, MemoryUse, RealDisk};
 pub use fs::file::RealFile;
 pub use fs::file_system::file_system_name;
 pub use fs::file_threads::THREADS_MAX as FILE_THREADS_MAX;
 pub use fs::sync_method::SyncMethod;
 pub use memory::buffer::{RealBuf, RealBytes};
-pub use memory::heap::trim_heap;
+pub use memory::heap_trim::trim_heap;
 pub use memory::huge_alloc::HugePageAlloc;
-pub use memory::pages::{PoolPages, SmallBecause};
+pub use memory::huge_pages::{PoolPages, SmallBecause};
 pub use observer::{IoObserver, ObservedOperation};
 pub use platform::RealPlatform;
 pub use polling::{Polling, SCHEDULER};

@@ -13,7 +13,7 @@ use std::time::Duration;
 use corelog_io::IoOp;
 use corelog_io::task::then;
 
-use crate::choice::Runtime;
+use crate::runtime_selection::Runtime;
 use crate::executor::spawn::catch_panic;
 
 /// Observes the file operations of one shard, on its thread.

@@ -4,7 +4,7 @@ use std::io;
 use std::time::Duration;
 
 use super::executor::uring::UringError;
-use super::fs::direct::DirectIoError;
+use super::fs::direct_io_probe::DirectIoError;
 
 /// Why the runtime failed to start. Its resources were released.
 #[derive(Debug, thiserror::Error)]

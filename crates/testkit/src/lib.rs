@@ -6,18 +6,18 @@
 pub mod archive;
 pub mod block;
 pub mod broker;
-mod campaign;
+mod test_sampling;
 pub mod fuse;
-mod image;
+mod dir_snapshot;
 pub mod machine;
-pub mod own_dir;
+pub mod per_process_dir;
 pub mod process;
 mod seccomp;
 pub mod small_disk;
 pub mod wait;
 
-pub use campaign::{campaign_cases, campaign_part, campaign_seeds, campaign_size};
-pub use image::copy_at_one_moment;
+pub use test_sampling::{campaign_cases, campaign_part, campaign_seeds, campaign_size};
+pub use dir_snapshot::copy_at_one_moment;
 pub use seccomp::{deny_on_this_thread, without_io_uring};
 
 /// The name of the runtime for tests that work on any runtime: `CORELOG_TEST_RUNTIME`, or ring.

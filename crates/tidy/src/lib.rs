@@ -6,8 +6,8 @@
 #![cfg(test)]
 
 mod finding;
-mod hygiene;
-mod isolation;
+mod file_hygiene;
+mod io_isolation;
 mod known_failures;
 mod layers;
 mod manifest;
@@ -15,7 +15,7 @@ mod markdown;
 mod repository;
 mod source;
 mod unsafe_list;
-mod waiting;
+mod test_conventions;
 
 use finding::{Finding, assert_no_findings};
 use repository::{REPOSITORY, exists};
@@ -64,18 +64,18 @@ fn modules_import_only_from_lower_layers() {
 
 #[test]
 fn storage_and_shard_make_no_direct_os_calls() {
-    check_every_source(isolation::direct_os_calls);
+    check_every_source(io_isolation::direct_os_calls);
 }
 
 #[test]
 fn only_designated_modules_modify_partition_files() {
-    check_every_source(isolation::misplaced_directory_changes);
-    check_every_source(isolation::recovery_phase_violations);
+    check_every_source(io_isolation::misplaced_directory_changes);
+    check_every_source(io_isolation::recovery_phase_violations);
 }
 
 #[test]
 fn file_lengths_are_read_only_in_listed_modules() {
-    check_every_source(isolation::unlisted_length_reads);
+    check_every_source(io_isolation::unlisted_length_reads);
 }
 
 #[test]
@@ -93,32 +93,32 @@ fn crates_that_need_no_unsafe_code_forbid_it() {
 
 #[test]
 fn source_files_have_a_header() {
-    check_every_source(hygiene::missing_header);
+    check_every_source(file_hygiene::missing_header);
 }
 
 #[test]
 fn no_test_is_ignored() {
-    check_every_source(hygiene::ignored_tests);
+    check_every_source(file_hygiene::ignored_tests);
 }
 
 #[test]
 fn tests_sleep_only_in_listed_files() {
-    assert_no_findings(waiting::unexpected_sleeps(&REPOSITORY.sources, waiting::ALLOWED_SLEEPS));
+    assert_no_findings(test_conventions::unexpected_sleeps(&REPOSITORY.sources, test_conventions::ALLOWED_SLEEPS));
 }
 
 #[test]
 fn tests_start_the_broker_only_through_the_launcher() {
-    check_every_source(waiting::starts_outside_launcher);
+    check_every_source(test_conventions::starts_outside_launcher);
 }
 
 #[test]
 fn no_file_names_a_machine_path_or_a_registry_host() {
-    check_every_source(|source| hygiene::machine_paths_and_hosts(&source.path, &source.text));
+    check_every_source(|source| file_hygiene::machine_paths_and_hosts(&source.path, &source.text));
     assert_no_findings(
         REPOSITORY
             .documents
             .iter()
-            .flat_map(|file| hygiene::machine_paths_and_hosts(&file.path, &file.text)),
+            .flat_map(|file| file_hygiene::machine_paths_and_hosts(&file.path, &file.text)),
     );
 }
 

@@ -27,7 +27,7 @@ mod location;
 mod s3;
 mod store;
 mod upload;
-mod window;
+mod upload_window;
 
 pub use corelog_io::store::{ObjectStore, StoreError, StoreErrorKind};
 pub use location::{Location, OpenError};

@@ -18,7 +18,7 @@ use tokio::time::timeout;
 use crate::backend::{Backend, generic_error};
 use crate::location::{Location, OpenError};
 use crate::upload::PartUploader;
-use crate::window::Window;
+use crate::upload_window::Window;
 
 /// The maximum number of requests in flight, each with a connection. Reads for polls have their own
 /// limit, so they do not wait for uploads.

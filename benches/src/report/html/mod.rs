@@ -4,13 +4,13 @@
 //! The page is rendered from the JSON of a run, either by `run --html` or, from a file, by
 //! `report`. The JSON is therefore untrusted input, and all its strings are escaped.
 
-mod cards;
+mod summary_cards;
 mod charts;
 mod markup;
 mod plot;
-mod scale;
-pub(crate) mod series;
-mod sweep;
+mod shard_scaling_charts;
+pub(crate) mod multi_run_page;
+mod sweep_charts;
 
 use std::fmt::Write;
 
@@ -47,7 +47,7 @@ include other processes. System call counts exclude operations submitted through
 pub(crate) fn page(run: &Value) -> String {
     let run = &without_redundant_values(run);
     let phases = measured_phases(run);
-    let mut body = page_header(&title(run), run) + &cards::cards(run, &phases);
+    let mut body = page_header(&title(run), run) + &summary_cards::cards(run, &phases);
     if is_interrupted(run) {
         body += &warning_paragraph("The run was interrupted, so its results are partial.");
     }

@@ -10,7 +10,7 @@ use super::{
 };
 use crate::ceiling::{MatchedBaseline, Measured, SyncPlan};
 use crate::engine_adapter::{Engine, EngineOpener, Topic};
-use crate::phases::follow::{self, ConsumerSetup, StartPosition};
+use crate::phases::concurrent_consumers::{self, ConsumerSetup, StartPosition};
 use crate::phases::phase_stats::PhaseStats;
 use crate::phases::plan::SentCounts;
 use crate::phases::produce::{self, ProducerLoad, SendTimes, StartBarrier};
@@ -218,7 +218,7 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
             let followers = [(StartPosition::End, tail), (StartPosition::Start, catch_up)].map(
                 |(start_position, count)| {
                     let follow = follow(start_position, count);
-                    (count > 0).then(|| scope.spawn(move || follow::run(engine, context, follow)))
+                    (count > 0).then(|| scope.spawn(move || concurrent_consumers::run(engine, context, follow)))
                 },
             );
             let recorded_times = (tail > 0).then_some(&times);

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use super::{RoundRunner, RoundState, RunResults, none_if_interrupted};
-use crate::ceiling::pairs::run_pair;
+use crate::ceiling::paired_runs::run_pair;
 use crate::ceiling::{BLOCK_BYTES, CeilingError, Layout, Many};
 use crate::engine_adapter::EngineOpener;
-use crate::phases::durable;
+use crate::phases::durable_producers;
 use crate::phases::plan::Plan;
 use crate::run::DEFAULT_DURABLE_TIME;
 use crate::run_error::RunError;
@@ -30,7 +30,7 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
             || none_if_interrupted(self.baseline.synced_once(samples, SINGLE_PRODUCER_TIME_LIMIT)),
             || {
                 self.measure_usage(Some(engine), |start_accounting| {
-                    durable::run(
+                    durable_producers::run(
                         engine,
                         context,
                         samples,
@@ -41,7 +41,7 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
             },
         )?;
         let ((stats, sent), used) = durable;
-        durable::verify(engine, context, 0, &sent)?;
+        durable_producers::verify(engine, context, 0, &sent)?;
         let baseline_p50_us = synced.as_ref().map(|synced| synced.best().1.percentile_us(50.0));
         self.record_phase(results, "durable", (stats, used), baseline_p50_us);
         results.synced_write_latencies.merge(&synced.unwrap_or_default());
@@ -104,10 +104,10 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
         let (baseline_rate, ((stats, sent), used)) =
             run_pair(self.work_dir, number, raw_baseline, || {
                 self.measure_usage(Some(engine), |start_accounting| {
-                    durable::run_concurrent(engine, context, first, plan, whole, start_accounting)
+                    durable_producers::run_concurrent(engine, context, first, plan, whole, start_accounting)
                 })
             })?;
-        durable::verify(engine, context, first, &sent)?;
+        durable_producers::verify(engine, context, first, &sent)?;
         self.record_phase(results, name, (stats, used), baseline_rate);
         Ok(())
     }

@@ -10,13 +10,13 @@ use std::time::Instant;
 
 use super::preset::Step;
 use super::{RunResults, Settings};
-use crate::ceiling::pairs::{self, run_pair};
+use crate::ceiling::paired_runs::{self, run_pair};
 use crate::ceiling::{Ceiling, CeilingError, MatchedBaseline};
 use crate::content::Content;
 use crate::engine_adapter::{Engine, EngineOpener, EngineRequirements};
 use crate::interrupt::Interrupt;
-use crate::live::LiveCounters;
-use crate::phases::files::{self, StoredTopic, topic_dir};
+use crate::live_throughput::LiveCounters;
+use crate::phases::segment_verification::{self, StoredTopic, topic_dir};
 use crate::phases::phase_stats::PhaseStats;
 use crate::phases::plan::{Plan, SentCounts};
 use crate::phases::{RoundContext, poll};
@@ -169,7 +169,7 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
             || {
                 self.measure_usage(None, |start_accounting| {
                     start_accounting();
-                    files::run(context, topic)
+                    segment_verification::run(context, topic)
                 })
             },
         )?;
@@ -196,7 +196,7 @@ impl<O: EngineOpener> RoundRunner<'_, O> {
                 let (one, measured) = run_pair(self.work_dir, round, raw_baseline, engine)?;
                 ([one, None], measured)
             }
-            Some(_) => pairs::run_baseline_around(self.work_dir, raw_baseline, engine)?,
+            Some(_) => paired_runs::run_baseline_around(self.work_dir, raw_baseline, engine)?,
         };
         Ok((baseline_results.into_iter().flatten().collect(), measured))
     }

@@ -13,8 +13,8 @@ use corelog::repair::Scrubber;
 
 use super::socket::{self, ControlCommand};
 use super::{scrub, write_backup};
-use crate::losses::service::execute;
-use crate::shared::SharedState;
+use crate::losses::requests::execute;
+use crate::shared_state::SharedState;
 
 /// The pause after a failed accept, usually for lack of descriptors.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(200);

@@ -27,7 +27,7 @@ use rustix::fs::{Mode, OFlags};
 use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType};
 
 use super::{BackupErrorKind, BackupReport, BackupRequest, io_error};
-use crate::losses::service as losses;
+use crate::losses::requests as losses;
 
 pub(crate) const FILE_NAME: &str = "control.sock";
 pub(super) const SCRUB_VERB: &[u8] = b"scrub\0";

@@ -12,7 +12,7 @@ use corelog_cluster::Action;
 use super::legacy_flags::{self, Translation};
 use super::options::OPTIONS;
 use super::subcommands::Subcommand;
-use super::{ConfigError, Settings, address, grammar};
+use super::{ConfigError, Settings, address, clap_command};
 use crate::credentials::Hasher;
 use crate::{LossOptions, PASSWORD_VARIABLE, RootPassword, TierDecision};
 
@@ -33,14 +33,14 @@ impl CommandLine {
     pub(super) fn parse(
         args: impl IntoIterator<Item = OsString>,
     ) -> Result<CommandLine, ConfigError> {
-        let mut parser = grammar::parser();
+        let mut parser = clap_command::parser();
         let mut program = parser.try_get_matches_from_mut(add_explicit_switch_values(args))?;
         let Translation { words, prints_config, warnings } = legacy_flags::translate(&program)
             .map_err(|why| parser.error(ErrorKind::ArgumentConflict, why))?;
         let mut subcommand = program.remove_subcommand();
         let is_legacy_form = subcommand.is_none();
         if !words.is_empty() {
-            let args = [grammar::PROGRAM.into()].into_iter().chain(words);
+            let args = [clap_command::PROGRAM.into()].into_iter().chain(words);
             subcommand = parser.try_get_matches_from_mut(args)?.remove_subcommand();
         }
         let (mut path, mut levels) = (Vec::new(), vec![program]);
@@ -62,7 +62,7 @@ impl CommandLine {
         match mistake {
             Some(why) if !self.is_legacy_form => {
                 let why =
-                    format!("{why}; see `{} {} --help`\n", grammar::PROGRAM, self.command.path);
+                    format!("{why}; see `{} {} --help`\n", clap_command::PROGRAM, self.command.path);
                 return Err(clap::Error::raw(ErrorKind::ArgumentConflict, why));
             }
             Some(why) if !self.prints_config => self.warnings.push(why),
@@ -92,9 +92,9 @@ impl CommandLine {
     fn generated_document(&self) -> Result<Option<String>, clap::Error> {
         match self.command.path {
             "completions" => {
-                Ok(self.command_matches().get_one("shell").copied().map(grammar::completions))
+                Ok(self.command_matches().get_one("shell").copied().map(clap_command::completions))
             }
-            "man" => grammar::manual_page(
+            "man" => clap_command::manual_page(
                 self.command_matches().get_many("command").into_iter().flatten(),
             )
             .map(Some),

@@ -25,23 +25,23 @@ mod address;
 mod check;
 mod file;
 mod flags;
-mod grammar;
-mod ineffective;
+mod clap_command;
+mod ignored_options;
 mod legacy_flags;
 mod options;
-mod overlap;
+mod bucket_overlap;
 mod password;
 mod path;
 mod read;
 mod subcommands;
 mod values;
-mod variables;
+mod unknown_env_vars;
 
 use std::path::PathBuf;
 use std::time::Duration;
 
 pub use read::read;
-pub use variables::UnknownVariable;
+pub use unknown_env_vars::UnknownVariable;
 
 use crate::{Config, LogFormat, LogLevel};
 

@@ -5,7 +5,7 @@ use std::fmt::Write;
 
 use super::flags::CommandLine;
 use super::options::{OPTIONS, OptionSpec, defaults};
-use super::{ConfigError, OptionSource, Settings, file, ineffective, overlap, password, path};
+use super::{ConfigError, OptionSource, Settings, file, ignored_options, bucket_overlap, password, path};
 use crate::PASSWORD_VARIABLE;
 use crate::log::Events;
 
@@ -64,8 +64,8 @@ pub fn read(
     if settings.broker.data.as_os_str().is_empty() && settings.cluster.is_none() {
         return Err(ConfigError::NoData);
     }
-    flags.reject(overlap::find(&settings))?;
-    let ineffective = ineffective::warnings(flags.command(), &settings);
+    flags.reject(bucket_overlap::find(&settings))?;
+    let ineffective = ignored_options::warnings(flags.command(), &settings);
     settings.warnings = [flags.warnings, ineffective].concat();
     Ok(settings)
 }

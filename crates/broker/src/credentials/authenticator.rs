@@ -15,9 +15,9 @@ use std::time::{Duration, Instant};
 
 use aws_lc_rs::hmac;
 
-use super::failures::LoginRateLimiter;
+use super::login_rate_limit::LoginRateLimiter;
 use super::hash::Hasher;
-use crate::root::random_bytes;
+use crate::root_user::random_bytes;
 use crate::sync::lock;
 
 /// The cache of verified passwords is cleared at this interval. The cache needs no size limit,

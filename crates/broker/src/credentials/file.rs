@@ -12,7 +12,7 @@ use std::{fs, io};
 
 use super::hash::{Hasher, parse};
 use crate::private_file;
-use crate::root::RootPassword;
+use crate::root_user::RootPassword;
 
 /// The file's name in the data directory.
 pub(crate) const NAME: &str = "root-password";

@@ -31,7 +31,7 @@ impl Hasher {
     /// # Errors
     /// The kernel's random number generator failed.
     pub(crate) fn hash(&mut self, password: &[u8]) -> io::Result<String> {
-        let salt = crate::root::random_bytes::<SALT_LEN>()?;
+        let salt = crate::root_user::random_bytes::<SALT_LEN>()?;
         Ok(hash_with_defaults(password, &salt, self.memory())
             .map_err(io::Error::other)?
             .to_string())

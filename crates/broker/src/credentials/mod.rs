@@ -8,7 +8,7 @@
 //! | `login_rate_limit` | the rate limit on failed logins per address |
 
 mod authenticator;
-mod failures;
+mod login_rate_limit;
 mod file;
 mod hash;
 

@@ -1,7 +1,7 @@
 //! The readiness check (`/ready`), and the supervisor that reopens failed partitions.
 
-mod names;
-mod refusals;
+mod consumer_names;
+mod append_failures;
 mod supervisor;
 
 use std::path::Path;
@@ -13,8 +13,8 @@ use corelog::PartitionId;
 use corelog::error::{AppendError, TierError, storage};
 use corelog::stats::{Condition, EngineStats, Operation, Verdict};
 
-pub(crate) use names::ConsumerNames;
-use refusals::AppendRefusals;
+pub(crate) use consumer_names::ConsumerNames;
+use append_failures::AppendRefusals;
 pub(crate) use supervisor::Supervisor;
 
 use crate::wire::frame::FRAME_MAX;
@@ -78,7 +78,7 @@ impl Health {
         let refused = refused.map(|(id, _)| (directory(id), FRAME_MAX as u64));
         let mut disks = refused.take(REASONS_MAX).chain([(data.to_owned(), FREE_BYTES_MIN)]);
         reasons.extend(disks.find_map(|(dir, needed)| {
-            let (free, total) = crate::process::disk_space(&dir);
+            let (free, total) = crate::process_stats::disk_space(&dir);
             let is_full = free < needed.min(total / 8);
             is_full
                 .then(|| format!("the disk holding {} is full: {free} bytes free", dir.display()))

@@ -18,7 +18,7 @@ use corelog::stats::{Condition, EngineStats, OpenReport, Remedy};
 use corelog::{Client, PartitionId};
 use futures_lite::future::{block_on, poll_once};
 
-use crate::shared::SharedState;
+use crate::shared_state::SharedState;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 const BACKOFF_MAX: Duration = Duration::from_secs(16);

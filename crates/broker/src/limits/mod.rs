@@ -13,29 +13,29 @@
 //! | `connection_tracker` | the connections of a shard, which are checked periodically |
 //! | `signal` | a one-shot signal that one task waits for |
 
-mod activity;
+mod connection_activity;
 mod budget;
 mod buffers;
-mod frames;
-mod oversized;
-mod plan;
+mod frame_memory;
+mod oversized_batches;
+mod memory_plan;
 mod signal;
 mod timeouts;
-mod tracker;
-mod trimmer;
+mod connection_tracker;
+mod heap_trimmer;
 
 use std::time::Duration;
 
 use corelog::machine::Resources;
 
-pub(crate) use activity::{CloseReason, ConnectionActivity};
+pub(crate) use connection_activity::{CloseReason, ConnectionActivity};
 pub(crate) use budget::{Budget, BudgetPermit, BudgetStats};
-pub(crate) use frames::FrameMemory;
-pub(crate) use oversized::{OversizedBudget, PollClaim};
-pub(crate) use plan::{Budgets, MemoryPlan, MemoryShortage};
+pub(crate) use frame_memory::FrameMemory;
+pub(crate) use oversized_batches::{OversizedBudget, PollClaim};
+pub(crate) use memory_plan::{Budgets, MemoryPlan, MemoryShortage};
 pub(crate) use signal::Signal;
-pub(crate) use tracker::{ConnectionTracker, TrackedConnection};
-pub(crate) use trimmer::HeapTrimmer;
+pub(crate) use connection_tracker::{ConnectionTracker, TrackedConnection};
+pub(crate) use heap_trimmer::HeapTrimmer;
 
 use crate::wire::frame::{FRAME_MAX, HEADER_LEN};
 

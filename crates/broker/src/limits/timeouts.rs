@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use super::ClientsMay;
-use super::activity::{ActivitySnapshot, CloseReason, Phase};
+use super::connection_activity::{ActivitySnapshot, CloseReason, Phase};
 
 /// A connection that transfers nothing for this long is closed if it holds memory that other
 /// requests are waiting for.

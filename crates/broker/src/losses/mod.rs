@@ -1,15 +1,15 @@
 //! The `losses` command: lists the messages of which no copy remains, and accepts the chosen losses
 //! after a confirmation.
 
-mod recovery;
-pub(crate) mod service;
+mod recovery_summary;
+pub(crate) mod requests;
 
 use std::time::{Duration, Instant};
 
 use corelog::format::tier::{OWNER_FILE, READ_ONLY_FILE};
 use corelog::repair::LossId;
 
-use self::service::{LossRow, LossStatus, Reply, Request};
+use self::requests::{LossRow, LossStatus, Reply, Request};
 use crate::Config;
 use crate::backup::{offline, socket};
 
@@ -80,9 +80,9 @@ pub fn resolve_losses(
     let work = || {
         let engine =
             offline::open(config, config.tier.open().map_err(loss_error)?).map_err(loss_error)?;
-        recovery::describe(engine.opened()).iter().for_each(|line| print(line));
+        recovery_summary::describe(engine.opened()).iter().for_each(|line| print(line));
         let send_request =
-            |request: Request| service::execute(&engine.client(), None, data, &request);
+            |request: Request| requests::execute(&engine.client(), None, data, &request);
         // Accepted losses are already durable, so this command does not fail if a partition does
         // not close cleanly.
         let (began, result) = (Instant::now(), run(options, send_request, &print, &confirm, ""));

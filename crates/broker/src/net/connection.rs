@@ -12,10 +12,10 @@ use futures_lite::future::or;
 use crate::limits::{BudgetPermit, CloseReason, ConnectionActivity, INLINE_BODY_MAX, PollClaim};
 use crate::net::migration::{MigratingConnection, MigrationQueue};
 use crate::net::socket::Socket;
-use crate::serve::dismissal::{Dismissal, RefusalStreak};
+use crate::serve::forced_reconnect::{Dismissal, RefusalStreak};
 use crate::serve::{self, ShardServer};
 use crate::session::Session;
-use crate::wire::foreign::ForeignProtocol;
+use crate::wire::foreign_protocol::ForeignProtocol;
 use crate::wire::frame::{
     FrameError, HEADER_LEN, Request, encode_eviction, encode_reply_header, frame_len,
 };

@@ -20,7 +20,7 @@ use crate::limits::{Budget, ConnectionActivity, RECEIVE_CHUNK_BYTES};
 use crate::net::poller::SocketPoller;
 use crate::net::tcp::{self, TcpConnection};
 use crate::net::tls::{TlsStream, is_client_hello};
-use crate::wire::foreign::{ForeignProtocol, LEGACY_PING, LEGACY_REFUSAL};
+use crate::wire::foreign_protocol::{ForeignProtocol, LEGACY_PING, LEGACY_REFUSAL};
 use crate::wire::frame::HEADER_LEN;
 
 /// The limit on buffers per `sendmsg` call. The kernel allows 1,024.

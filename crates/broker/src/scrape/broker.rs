@@ -7,10 +7,10 @@ use corelog::stats::EngineStats;
 use corelog::streams::Catalog;
 
 use super::counters::{CLOSE_REASONS, LocalCounter, ShardCounters};
-use super::text::{Metric, MetricFamilies, MetricKind};
+use super::metric_families::{Metric, MetricFamilies, MetricKind};
 use crate::limits::BudgetStats;
-use crate::process;
-use crate::shared::SharedState;
+use crate::process_stats;
+use crate::shared_state::SharedState;
 use crate::wire::operation::{Operation, Query};
 use crate::wire::status::Status;
 
@@ -164,7 +164,7 @@ fn put_shard(families: &MetricFamilies, number: usize, counters: &ShardCounters)
 /// Sets the standard `process_*` metrics. The two that have fractional values are returned as text
 /// instead, because the exporter's counters are integers.
 fn put_process(families: &MetricFamilies, shared: &SharedState) -> String {
-    let usage = process::usage(shared.started_at);
+    let usage = process_stats::usage(shared.started_at);
     families.put(RESIDENT, &[], usage.resident_bytes);
     families.put(OPEN_FDS, &[], usage.open_files);
     families.put(MAX_FDS, &[], usage.open_files_max);

@@ -2,7 +2,7 @@
 
 use corelog_cluster::{Cluster, Role};
 
-use super::text::{Metric, MetricFamilies, MetricKind};
+use super::metric_families::{Metric, MetricFamilies, MetricKind};
 
 const LEADER: Metric = (
     "corelog_broker_cluster_leader",

@@ -8,7 +8,7 @@ use corelog::consumers::{ConsumerKey, ConsumerKind};
 use corelog::stats::{EngineStats, ShardStats};
 use corelog::streams::Catalog;
 
-use super::text::{Metric, MetricFamilies, MetricKind};
+use super::metric_families::{Metric, MetricFamilies, MetricKind};
 
 const LAG: Metric = (
     "corelog_broker_consumer_lag_messages",

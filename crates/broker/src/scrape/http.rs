@@ -18,10 +18,10 @@ use corelog::Client;
 use corelog::stats::{EngineStats, OpenProgress};
 
 use super::recorder::EngineMetrics;
-use super::text::MetricFamilies;
+use super::metric_families::MetricFamilies;
 use super::topics::TopicMetrics;
-use super::{broker, options};
-use crate::shared::SharedState;
+use super::{broker, options_endpoint};
+use crate::shared_state::SharedState;
 use crate::sync::lock;
 
 /// Each connection gets a thread, up to this many. Beyond that, the accepting thread serves it.
@@ -217,7 +217,7 @@ fn time_left(end: Instant) -> io::Result<Duration> {
 impl MetricsServerState {
     fn respond(&self, path: &str) -> HttpResponse {
         if let Some(scope) = path.strip_prefix("/options/") {
-            return match options::describe(scope) {
+            return match options_endpoint::describe(scope) {
                 Some(json) => (OK, "application/json", json),
                 None => (BAD_REQUEST, TEXT, "the scope must be topic, stream or user\n".to_owned()),
             };

@@ -10,7 +10,7 @@ use metrics::{
 };
 
 use super::histogram::Histograms;
-use super::text::MetricFamilies;
+use super::metric_families::MetricFamilies;
 
 /// Everything that the engine has published so far.
 #[derive(Default)]

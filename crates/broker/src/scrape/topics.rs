@@ -13,9 +13,9 @@ use corelog::PartitionId;
 use corelog::stats::Figures;
 use corelog::streams::Catalog;
 
-use super::text::{Metric, MetricFamilies, MetricKind};
+use super::metric_families::{Metric, MetricFamilies, MetricKind};
 use super::traffic::{TopicKey, Traffic};
-use crate::shared::SharedState;
+use crate::shared_state::SharedState;
 
 const INFO: Metric = (
     "corelog_broker_topic_info",

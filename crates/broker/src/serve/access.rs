@@ -8,7 +8,7 @@ use corelog::format::Identifier;
 use corelog::streams::{Catalog, Resolved};
 
 use super::ShardServer;
-use super::rules::{self, Rule, Subject};
+use super::permission_rules::{self, Rule, Subject};
 use crate::session::Session;
 use crate::users::User;
 use crate::wire::command::{OffsetPath, Reader, SendMessages, TopicPath};
@@ -67,7 +67,7 @@ pub(super) fn authorize<'a>(
         server.shared.events.permission_denied(session.peer, name, command.name(), on);
         refusal(command, Status::UNAUTHORIZED)
     };
-    let (user, rule) = session.user().zip(rules::for_command(command)).ok_or_else(|| deny(None))?;
+    let (user, rule) = session.user().zip(permission_rules::for_command(command)).ok_or_else(|| deny(None))?;
     let Rule::AnyOf(wanted, subject) = rule else { return Ok(AccessPermit(None)) };
     let permissions = user.permissions.as_ref();
     if permissions.is_some_and(|all| all.global.allows(wanted))
@@ -141,7 +141,7 @@ pub(super) fn refresh(server: &ShardServer, session: &mut Session) {
             let topic = server.resolve(group.stream, Some(group.topic));
             if !permissions
                 .zip(topic)
-                .is_some_and(|(all, it)| all.effective_on(it).allows(rules::USE_GROUPS))
+                .is_some_and(|(all, it)| all.effective_on(it).allows(permission_rules::USE_GROUPS))
             {
                 // Leaving fails only if the group was deleted.
                 let _ = server.groups.leave(Member { group, client });

@@ -9,7 +9,7 @@ use corelog::consumers::ConsumerKey;
 use corelog_cluster::{Cluster, Member};
 
 use super::access::AccessPermit;
-use super::dismissal::{self, has_heard_leader_within};
+use super::forced_reconnect::{self, has_heard_leader_within};
 use super::{HandlerResult, ShardServer, login};
 use crate::session::Session;
 use crate::wire::command::{MalformedBody, Reader, TopicPath};
@@ -49,7 +49,7 @@ pub(super) async fn non_leader_refusal(
 /// and stay.
 async fn refuses_login(server: &ShardServer, cluster: &Cluster) -> bool {
     cluster.status().members.is_empty()
-        || (dismissal::was_recently_dismissed(&server.shared)
+        || (forced_reconnect::was_recently_dismissed(&server.shared)
             && !wait_for_leader_message(server, cluster, LEADER_WAIT_MIN).await
             && !cluster.serves())
 }

@@ -7,7 +7,7 @@ use corelog::consumers::ClientId;
 
 use super::ShardServer;
 use crate::deduplication::RecentWrites;
-use crate::root::ROOT_ID;
+use crate::root_user::ROOT_ID;
 use crate::scrape::LoginResult;
 use crate::session::{ActiveLogin, Session};
 use crate::users::{Principal, Token, User};

@@ -11,7 +11,7 @@ use super::cluster::{self, OffsetReplicationGuard};
 use super::{HandlerResult, ShardServer, offsets};
 use crate::scrape::{TopicKey, Traffic};
 use crate::session::Session;
-use crate::shared::SharedState;
+use crate::shared_state::SharedState;
 use crate::wire::command::{Flush, PollMessages, SendMessages};
 use crate::wire::response::{Response, ResponseBody, encode_confirmation, put_u32, put_u64};
 use crate::wire::status::{self, Failure, Status};

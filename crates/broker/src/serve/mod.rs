@@ -17,14 +17,14 @@
 mod access;
 mod catalog;
 mod cluster;
-pub(crate) mod dismissal;
+pub(crate) mod forced_reconnect;
 mod groups;
 mod login;
 mod messages;
 mod offsets;
 mod partitions;
 mod queries;
-mod rules;
+mod permission_rules;
 mod users;
 
 use std::rc::Rc;
@@ -37,7 +37,7 @@ use crate::limits::{Budget, ConnectionTracker, FrameMemory};
 use crate::net::poller::SocketPoller;
 use crate::scrape::ShardCounters;
 use crate::session::{CachedOutcome, ChangeKey, Session};
-use crate::shared::SharedState;
+use crate::shared_state::SharedState;
 use crate::wire::command::{MalformedBody, TopicPath};
 use crate::wire::frame::{Eviction, FRAME_MAX, Request};
 use crate::wire::operation::{Command, Operation, Query, is_replicated_code};

@@ -4,7 +4,7 @@ use corelog::error::GroupOffsetError;
 
 use super::access::AccessPermit;
 use super::cluster::OffsetReplicationGuard;
-use super::{HandlerResult, ShardServer, rules};
+use super::{HandlerResult, ShardServer, permission_rules};
 use crate::session::Session;
 use crate::wire::command::{MalformedBody, OffsetPath, StoreOffset};
 use crate::wire::response::{Response, put_u32, put_u64};
@@ -112,7 +112,7 @@ fn if_group_is_empty<T>(
         .permissions
         .as_ref()?
         .effective_on(topic)
-        .allows(rules::SET_EMPTY_GROUP_OFFSETS)
+        .allows(permission_rules::SET_EMPTY_GROUP_OFFSETS)
     {
         return None;
     }

@@ -7,7 +7,7 @@ use corelog::format::Identifier;
 use super::catalog::reject_options;
 use super::{HandlerResult, ShardServer};
 use crate::credentials::ThrottleReason;
-use crate::root::{PASSWORD_BYTES, ROOT_ID};
+use crate::root_user::{PASSWORD_BYTES, ROOT_ID};
 use crate::session::Session;
 use crate::users::{
     CreationTimeLookup, Permissions, Token, User, UserChange, UserChangeError, UserEdit, now_us,

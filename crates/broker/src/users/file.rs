@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::table::UserTable;
 use super::user::User;
-use crate::root::ROOT_ID;
+use crate::root_user::ROOT_ID;
 
 pub(crate) const NAME: &str = USERS_FILE;
 /// The maximum file size. Every change rewrites the whole file, and all of it is kept in memory.

@@ -27,5 +27,5 @@ pub(crate) use user::{Token, User};
 
 /// Microseconds since the Unix epoch.
 pub(crate) fn now_us() -> u64 {
-    crate::process::since_epoch(SystemTime::now()).as_micros() as u64
+    crate::process_stats::since_epoch(SystemTime::now()).as_micros() as u64
 }

@@ -16,7 +16,7 @@ use super::file;
 use super::principal::Principal;
 use super::table::{UserChange, UserChangeError, UserEdit, UserTable};
 use super::user::User;
-use crate::root::ROOT_ID;
+use crate::root_user::ROOT_ID;
 use crate::sync::lock;
 use crate::{credentials, private_file};
 

@@ -7,7 +7,7 @@ use corelog::format::Identifier;
 
 use super::permissions::Permissions;
 use super::user::{Token, User};
-use crate::root::ROOT_ID;
+use crate::root_user::ROOT_ID;
 
 /// The limit on unexpired tokens per user.
 const TOKENS_MAX: usize = 100;

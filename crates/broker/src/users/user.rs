@@ -9,7 +9,7 @@ use corelog::format::Identifier;
 use serde::{Deserialize, Serialize};
 
 use super::permissions::{PermissionFlags, Permissions};
-use crate::root::{ROOT_ID, ROOT_NAME, random_bytes};
+use crate::root_user::{ROOT_ID, ROOT_NAME, random_bytes};
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct User {

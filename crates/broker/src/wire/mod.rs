@@ -12,7 +12,7 @@
 //! | `protocol` | protocol and server versions |
 
 pub(crate) mod command;
-pub(crate) mod foreign;
+pub(crate) mod foreign_protocol;
 pub(crate) mod frame;
 pub(crate) mod operation;
 pub(crate) mod protocol;

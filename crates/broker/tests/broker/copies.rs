@@ -11,7 +11,7 @@ use corelog::{BatchBuilder, Message};
 
 use crate::client::{Client, join};
 use crate::messages::{self, CONSUMER, PollFrom};
-use crate::running::TestBroker;
+use crate::test_broker::TestBroker;
 
 /// The allowed deviation from the expected copies per byte. A few bytes are copied twice: up to 4
 /// KiB of a batch that are read from the socket together with the request header, and up to 4 KiB

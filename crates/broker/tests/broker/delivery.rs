@@ -6,7 +6,7 @@ use crate::client::{Client, Reply, join};
 use crate::messages::{
     CONSUMER, PollFrom, PollReply, create, parse_poll, poll_body, send, to_partition, topic,
 };
-use crate::running::TestBroker;
+use crate::test_broker::TestBroker;
 
 fn poll(client: &mut Client, from: PollFrom, count: u32) -> PollReply {
     parse_poll(&client.query(100, &poll_body(&CONSUMER, Some(0), from, count, false)))

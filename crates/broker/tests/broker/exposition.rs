@@ -7,7 +7,7 @@ use std::net::TcpStream;
 use corelog_testkit::broker::Metrics;
 
 use crate::messages::{CONSUMER, PollFrom, create, poll_body, send, to_partition};
-use crate::running::TestBroker;
+use crate::test_broker::TestBroker;
 
 fn with_metrics() -> TestBroker {
     TestBroker::start_with(|config| config.metrics = Some("127.0.0.1:0".parse().unwrap()))

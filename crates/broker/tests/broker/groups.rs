@@ -4,7 +4,7 @@ use corelog_testkit::wait::until;
 
 use crate::client::{Client, PASSWORD, join, name, named_id};
 use crate::messages::{PollFrom, create, parse_poll, poll_body, send, to_partition, topic};
-use crate::running::TestBroker;
+use crate::test_broker::TestBroker;
 
 /// The wire encoding of group `g` as a consumer.
 const GROUP: &[u8] = &[2, 2, 1, b'g'];

@@ -11,7 +11,7 @@ use crate::client::{Client, PASSWORD};
 use crate::messages::{
     CONSUMER, PollFrom, batch, create, parse_poll, poll_body, send, send_body, to_partition,
 };
-use crate::running::TestBroker;
+use crate::test_broker::TestBroker;
 
 /// A timeout that is short enough for a test to wait for.
 const SHORT_TIMEOUT: Duration = Duration::from_millis(300);

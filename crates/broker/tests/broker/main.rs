@@ -2,7 +2,7 @@
 
 mod backup;
 mod cluster;
-mod commands;
+mod login_required;
 mod configuration;
 #[cfg(target_arch = "x86_64")]
 mod copies;
@@ -10,10 +10,10 @@ mod data_location;
 mod delivery;
 mod deployment;
 mod exposition;
-mod faults;
+mod invalid_requests;
 mod flood;
 mod groups;
-mod hostile;
+mod fuzzed_frames;
 mod journal;
 mod limits;
 mod memory;
@@ -23,9 +23,9 @@ mod operating;
 mod permissions;
 mod probes;
 mod program;
-mod recorded;
-mod released;
-mod repeats;
+mod recorded_traffic;
+mod sdk_versions;
+mod retried_writes;
 mod replay;
 mod reply_fields;
 mod stopping;
@@ -39,4 +39,4 @@ mod tokens;
 mod topic_metrics;
 mod users;
 
-use support::{accounts, client, launch, messages, nodes, running};
+use support::{accounts, client, launch, messages, nodes, test_broker};

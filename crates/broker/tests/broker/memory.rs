@@ -13,7 +13,7 @@ use crate::launch::{broker, directory, log_in, status_kib};
 use crate::messages::{
     CONSUMER, PollFrom, batch, create, parse_poll, poll_body, send, send_body, to_partition,
 };
-use crate::running::TestBroker;
+use crate::test_broker::TestBroker;
 
 const LIMIT_MIB: u64 = 256;
 const LARGE_MESSAGE_BYTES: usize = 4_000_000;

@@ -7,7 +7,7 @@ use crate::client::Client;
 use crate::messages::{
     CONSUMER, PollFrom, batch, create, parse_poll, poll_body, send, send_body, to_partition,
 };
-use crate::running::TestBroker;
+use crate::test_broker::TestBroker;
 
 const MIGRATIONS_METRIC: &str = "corelog_broker_connections_moved_total";
 /// More consecutive requests than are needed to trigger a migration.

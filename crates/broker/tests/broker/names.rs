@@ -4,7 +4,7 @@ use std::path::Path;
 
 use crate::client::{join, name, named_id};
 use crate::messages::{CONSUMER, PollFrom, batch};
-use crate::running::TestBroker;
+use crate::test_broker::TestBroker;
 
 /// Collects the path of every file and directory below `dir`.
 fn files(dir: &Path, into: &mut Vec<String>) {

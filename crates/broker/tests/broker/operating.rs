@@ -13,7 +13,7 @@ use crate::launch::{PASSWORD_VARIABLE, broker, directory, log_in, program, uniqu
 use crate::messages::{
     CONSUMER, PollFrom, create, options_block, parse_poll, poll_body, send, to_partition, topic,
 };
-use crate::running::TestBroker;
+use crate::test_broker::TestBroker;
 
 const PARTITION: &str = "streams/0/topics/0/partitions/0";
 const LAG: &str = "corelog_broker_consumer_lag_messages";

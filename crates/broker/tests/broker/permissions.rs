@@ -7,7 +7,7 @@ use crate::messages::{
     CONSUMER, PollFrom, STREAM, TOPIC, batch, create, poll_body, send, send_body, to_partition,
     topic,
 };
-use crate::running::TestBroker;
+use crate::test_broker::TestBroker;
 
 /// This constant and the following ones list the permission flags, any one of which allows a
 /// command, as documented for the protocol. The prefix `s.` marks a grant on a stream, and `t.` one

@@ -9,7 +9,7 @@ use rustix::fs::{CWD, Mode, mkfifoat};
 
 use crate::launch::{broker, directory, log_in, unique_address};
 use crate::messages::{create, send, to_partition};
-use crate::running::TestBroker;
+use crate::test_broker::TestBroker;
 
 const PARTITION: &str = "streams/0/topics/0/partitions/0";
 

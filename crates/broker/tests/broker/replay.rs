@@ -7,9 +7,9 @@ use std::collections::HashMap;
 use corelog::machine::Runtime;
 
 use crate::client::{Client, HEADER, Reply, join, named_id};
-use crate::recorded::{Exchange, exchanges, recorded_batches};
+use crate::recorded_traffic::{Exchange, exchanges, recorded_batches};
 use crate::reply_fields::fields;
-use crate::running::TestBroker;
+use crate::test_broker::TestBroker;
 
 /// The recording omits some sends, so the test has to send those batches itself. This is the
 /// connection id and the sequence number of the first recorded poll that reads them.

@@ -1,10 +1,10 @@
 //! Tests `--tier` and `--restore` on the broker executable. The bucket is a directory, or S3 under
 //! `scripts/test-s3.sh`.
 
-mod conditions;
+mod partition_conditions;
 mod credentials;
 mod losses;
-mod procedures;
+mod ownership_transfer;
 mod repair;
 
 use std::collections::BTreeSet;

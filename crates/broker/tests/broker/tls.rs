@@ -1,7 +1,7 @@
 //! The client port with TLS: traffic, failed handshakes, certificates and their reload.
 
 mod renewal;
-mod store;
+mod object_store_ca;
 
 use std::fs;
 use std::io::{Read, Write};
@@ -24,7 +24,7 @@ use crate::launch::{broker, directory};
 use crate::messages::{
     CONSUMER, PollFrom, batch, create, parse_poll, poll_body, send, send_body, to_partition,
 };
-use crate::running::TestBroker;
+use crate::test_broker::TestBroker;
 
 /// A self-signed certificate for localhost, and its key.
 struct Identity {

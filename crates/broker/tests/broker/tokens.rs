@@ -4,7 +4,7 @@ use corelog_testkit::wait::until;
 
 use crate::accounts::{create_token, grant, log_in_as, new_user, set_active};
 use crate::client::{join, name};
-use crate::running::TestBroker;
+use crate::test_broker::TestBroker;
 
 #[test]
 fn a_token_acts_as_its_user_until_it_is_deleted() {

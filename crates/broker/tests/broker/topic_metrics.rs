@@ -12,9 +12,9 @@ use crate::messages::{
     to_partition, topic,
 };
 use crate::nodes::Nodes;
-use crate::nodes::leader::label;
+use crate::nodes::leader_client::label;
 use crate::nodes::segments::{LARGE, segments};
-use crate::running::TestBroker;
+use crate::test_broker::TestBroker;
 
 const CREATE_STREAM: u8 = 128;
 const CREATE_TOPIC: u8 = 132;

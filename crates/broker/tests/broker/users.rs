@@ -14,7 +14,7 @@ use crate::accounts::{
 use crate::client::{Client, PASSWORD, join, name, named_id};
 use crate::launch::{broker, directory, log_in};
 use crate::messages::options_block;
-use crate::running::TestBroker;
+use crate::test_broker::TestBroker;
 
 fn change_password(client: &mut Client, user: &str, current: &str, new: &str) -> u32 {
     client.execute(144, &join([&named_id(user), &name(current), &name(new)])).result()

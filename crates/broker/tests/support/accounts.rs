@@ -1,7 +1,7 @@
 //! Hand-encoded requests for users, permissions and tokens.
 
 use crate::client::{Client, Reply, join, name, named_id};
-use crate::running::TestBroker;
+use crate::test_broker::TestBroker;
 
 /// The password of every user but root.
 pub(crate) const SECRET: &str = "a-users-secret";

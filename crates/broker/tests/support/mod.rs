@@ -7,4 +7,4 @@ pub(crate) mod client;
 pub(crate) mod launch;
 pub(crate) mod messages;
 pub(crate) mod nodes;
-pub(crate) mod running;
+pub(crate) mod test_broker;

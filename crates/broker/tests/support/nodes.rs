@@ -4,7 +4,7 @@
 //! time. Only a sole voter is certain to lead. With more voters, send requests through
 //! [`leader_client`].
 
-pub(crate) mod leader;
+pub(crate) mod leader_client;
 pub(crate) mod segments;
 
 use std::cell::Cell;

@@ -9,7 +9,7 @@ use corelog_testkit::small_disk::run;
 
 use crate::launch::PROGRAM;
 use crate::messages::{create, send, to_partition};
-use crate::running::TestBroker;
+use crate::test_broker::TestBroker;
 
 const OWNER: u32 = 54_321;
 const OTHER_USER: u32 = 54_322;

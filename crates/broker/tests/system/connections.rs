@@ -4,7 +4,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::client::{Client, PASSWORD, join, name};
 use crate::messages::{CONSUMER, PollFrom, create, parse_poll, poll_body, send, to_partition};
-use crate::running::TestBroker;
+use crate::test_broker::TestBroker;
 
 /// Raises the limit of open files. Both ends of each connection are in this process, and half of
 /// the limit is reserved for the engine.

@@ -15,7 +15,7 @@ use crate::messages::{
     CONSUMER, PollFrom, STREAM, TOPIC, batch, create, parse_poll, poll_body, send_body,
     to_partition,
 };
-use crate::running::TestBroker;
+use crate::test_broker::TestBroker;
 
 /// The size of the disk, and of the filler file that occupies part of it, in bytes.
 const DISK_BYTES: u64 = 96 << 20;

@@ -11,4 +11,4 @@ mod read_only;
 #[path = "../support/mod.rs"]
 mod support;
 
-use support::{accounts, client, launch, messages, nodes, running};
+use support::{accounts, client, launch, messages, nodes, test_broker};

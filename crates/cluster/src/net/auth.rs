@@ -103,7 +103,7 @@ impl Credentials {
 
     pub(crate) async fn dial(&self, from: u64, address: &str) -> io::Result<Connection> {
         with_timeout(HANDSHAKE_TIMEOUT, async {
-            let socket = TcpStream::connect(&super::lookup::resolve(address).await?[..]).await?;
+            let socket = TcpStream::connect(&super::dns_lookup::resolve(address).await?[..]).await?;
             socket.set_nodelay(true)?;
             let (mut stream, binding): (Box<dyn Duplex>, _) = match &self.tls {
                 None => (Box::new(socket), [0; 32]),

@@ -13,7 +13,7 @@
 
 pub(crate) mod auth;
 pub(crate) mod frame;
-mod lookup;
+mod dns_lookup;
 pub(crate) mod peers;
 
 use std::collections::BTreeMap;
@@ -26,7 +26,7 @@ use serde::{Deserialize, Serialize};
 
 use self::auth::Credentials;
 use self::frame::Connection;
-use crate::action::{Action, AttemptOutcome};
+use crate::admin_action::{Action, AttemptOutcome};
 use crate::entry::Types;
 
 /// A connection that makes no progress for this long is closed.

@@ -1,5 +1,5 @@
 //! Sends the log to other nodes: `peer` is openraft's network, and `snapshot` transfers snapshots.
 
-mod commits;
+mod commit_pacing;
 pub(crate) mod peer;
 pub(crate) mod snapshot;

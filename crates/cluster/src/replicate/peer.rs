@@ -18,12 +18,12 @@ use openraft::raft::{
 };
 use tokio::sync::{Semaphore, mpsc};
 
-use super::{commits, snapshot};
+use super::{commit_pacing, snapshot};
 use crate::codec::Coded;
 use crate::entry::{Addresses, ClusterLevel, Types, Vote, batch_of, estimated_bytes};
 use crate::net::frame::Connection;
 use crate::net::{IO_TIMEOUT, REDIAL_AFTER, RaftCall, Reply, Request, request, unexpected_message};
-use crate::shared::Shared;
+use crate::shared_state::Shared;
 use crate::store::{Checkpoint, Snapshot, Store};
 
 /// The maximum bytes that are sent to a follower and not yet acknowledged.
@@ -160,7 +160,7 @@ impl NetStreamAppend<Types> for PeerClient {
     {
         let (responses, mut received) = mpsc::channel(WINDOW_REQUESTS);
         let drive = stream::once(async move {
-            let (mut requests, mut ended) = (commits::pace_commits(requests).boxed(), Ok(true));
+            let (mut requests, mut ended) = (commit_pacing::pace_commits(requests).boxed(), Ok(true));
             while matches!(ended, Ok(true)) {
                 ended = self.pipeline(&mut requests, &responses).await;
             }

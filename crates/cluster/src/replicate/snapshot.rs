@@ -14,7 +14,7 @@ use crate::entry::{ClusterLevel, PartitionIncarnation, Types, Vote};
 use crate::events;
 use crate::net::frame::Connection;
 use crate::net::unexpected_message;
-use crate::shared::RunningNode;
+use crate::shared_state::RunningNode;
 use crate::store::{Checkpoint, ReadOutcome, Store};
 
 /// The timeout is long because each side may have to wait for its disk or its object store.

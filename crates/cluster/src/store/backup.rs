@@ -6,7 +6,7 @@ use corelog::Client;
 use corelog::backup::Expected;
 
 use super::checkpoint::{Checkpoint, FILE_NAMES};
-use super::forks::may_be_stale;
+use super::history_forks::may_be_stale;
 use super::identity::Identity;
 use crate::DIRECTORY;
 

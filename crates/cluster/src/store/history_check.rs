@@ -23,7 +23,7 @@ use tokio::sync::Mutex;
 use super::batch_reads::ReadOutcome;
 use super::discard::DiscardReason;
 use super::engine_calls::partition_error;
-use super::peer_evidence::{NoPeerCopy, PeerEvidence, WAITING_FOR_PEER};
+use super::peer_batch_fetcher::{NoPeerCopy, PeerEvidence, WAITING_FOR_PEER};
 use super::{Store, mark_lost};
 use crate::entry::{Batch, LogEnd, PartitionIncarnation, batch_of};
 

@@ -19,7 +19,7 @@ use super::identity::Identity;
 use super::replay::Replay;
 use super::state::{EntrySlot, StoreState};
 use super::wal::{ReplayItem, Wal};
-use super::{Checkpoint, Inner, Store, shortened, wal_files};
+use super::{Checkpoint, Inner, Store, data_loss_markers, wal_files};
 use crate::entry::{Command, PartitionIncarnation, batch_of};
 use crate::net::peers::Peers;
 use crate::sync::random;
@@ -148,7 +148,7 @@ impl Store {
             if self.is_suspect() { self.first_contradicted_entry().await? } else { None };
         let next = contradicted.unwrap_or(self.state().next_index());
         let next = self.keep_damaged_entries(next, flushed_below, shortened).await?;
-        shortened::clear(&self.dir)?;
+        data_loss_markers::clear(&self.dir)?;
         self.flushed.send_replace(u64::MAX);
         self.truncate_log(next).await?;
         let mut state = self.state();
@@ -249,7 +249,7 @@ impl Store {
                 (it.stored_end, it.committed_end) = (bounds.end, committed.max(bounds.visible))
             });
             let is_shortened =
-                shortened::mark_if_shortened(&self.dir, partition, bounds.end, committed)
+                data_loss_markers::mark_if_shortened(&self.dir, partition, bounds.end, committed)
                     .map_err(partition_error(partition))?;
             self.salvage(partition, committed).await?;
             retry(|| log.set_start(start)).await.map_err(partition_error(partition))?;

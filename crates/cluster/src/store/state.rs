@@ -10,7 +10,7 @@ use openraft::EntryPayload;
 use serde::{Deserialize, Serialize};
 
 use super::Checkpoint;
-use super::forks::Fork;
+use super::history_forks::Fork;
 use crate::clock::ClockBounds;
 use crate::entry::{
     Batch, ClusterLevel, Command, Consumer, Entry, LogEnd, LogId, PartitionIncarnation,

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use clap::Parser;
 use corelog::machine::Runtime;
 use corelog_crash::hostile::Campaign;
-use corelog_crash::{damage, runtime};
+use corelog_crash::{damage_events, runtime};
 
 /// Run producers and consumers on a FUSE disk that injects errors, short reads, delays and hangs.
 /// Verify that no acknowledged data is lost and that the engine resumes when the faults end.
@@ -42,7 +42,7 @@ fn main() -> ExitCode {
     let args = Args::parse();
     runtime::choose(args.runtime);
     if args.journal {
-        damage::install_subscriber();
+        damage_events::install_subscriber();
     }
     let begin = Instant::now();
     let campaign = Campaign {

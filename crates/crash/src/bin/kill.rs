@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use clap::Parser;
 use corelog::machine::Runtime;
 use corelog_crash::kill::{Campaign, ConditionalAppendCampaign, WriterRun};
-use corelog_crash::{damage, runtime};
+use corelog_crash::{damage_events, runtime};
 
 /// Repeatedly kill a writer and verify that every acknowledged append survives.
 ///
@@ -85,7 +85,7 @@ fn main() -> ExitCode {
     let args = Args::parse();
     runtime::choose(args.runtime);
     if args.journal {
-        damage::install_subscriber();
+        damage_events::install_subscriber();
     }
     let begin = Instant::now();
     let exe = match std::env::current_exe() {

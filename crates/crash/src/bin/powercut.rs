@@ -12,7 +12,7 @@ use corelog_crash::power::plan::WorkloadPlan;
 use corelog_crash::power::round::{Harness, RoundError, replay};
 use corelog_crash::power::stats::{PowerCutStats, format_check_stats};
 use corelog_crash::power::{replica, verify, writer};
-use corelog_crash::{damage, runtime};
+use corelog_crash::{damage_events, runtime};
 use rustix::process::{Signal, set_parent_process_death_signal};
 
 /// Simulate power cuts under a real file system and verify that all data acknowledged as durable
@@ -111,7 +111,7 @@ fn main() -> ExitCode {
         }
         PowerCutCommand::Verify { seed, dir, ledger, journal } => run_as_child(|| {
             if journal {
-                damage::install_subscriber();
+                damage_events::install_subscriber();
             }
             let stats = verify::verify(&WorkloadPlan::generate(seed, journal), &dir, &ledger)?;
             println!("{}", format_check_stats(&stats));

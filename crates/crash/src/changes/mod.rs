@@ -15,18 +15,18 @@
 
 mod operator;
 mod snapshot;
-mod text;
+mod text_format;
 
 use std::collections::BTreeMap;
 
 use corelog::consumers::{ConsumerKey, ConsumerKind};
 use corelog::{Ack, PartitionId};
 
-use crate::content::BatchKey;
+use crate::batch_generator::BatchKey;
 
 pub use operator::Operator;
 pub use snapshot::read_snapshot;
-pub(crate) use text::{format_snapshot, parse_snapshot};
+pub(crate) use text_format::{format_snapshot, parse_snapshot};
 
 /// The id of the operator's stream.
 pub const STREAM: u32 = 1;

@@ -13,7 +13,7 @@ use corelog_io::sim::Rng;
 
 use super::snapshot::check_not_served;
 use super::{CONSUMER_COUNT, Change, MAX_PARTITIONS, MAX_TOPICS, STREAM, consumer_key, topic_name};
-use crate::content::{BatchGenerator, BatchKey};
+use crate::batch_generator::{BatchGenerator, BatchKey};
 use crate::ledger::Event;
 
 const BUSY_RETRY_DELAY: Duration = Duration::from_micros(200);

@@ -7,7 +7,7 @@ use super::{
     BatchLocation, CONSUMER_COUNT, MAX_PARTITIONS, MAX_TOPICS, PartitionSnapshot, STREAM,
     StreamSnapshot, TopicSnapshot, consumer_key,
 };
-use crate::content::BatchGenerator;
+use crate::batch_generator::BatchGenerator;
 
 /// The maximum number of bytes requested per poll.
 const POLL_BYTES: usize = 1 << 20;

@@ -21,7 +21,7 @@
 //! A history is cheap to clone. If one crash can leave several different disk images, each can
 //! therefore be checked with its own clone.
 
-mod log;
+mod log_model;
 mod stream_model;
 #[cfg(test)]
 mod tests;
@@ -32,12 +32,12 @@ use std::fmt;
 use corelog::{Ack, PartitionId};
 
 use crate::changes::{self, StreamSnapshot};
-use crate::content::{BatchGenerator, BatchKey};
+use crate::batch_generator::{BatchGenerator, BatchKey};
 use crate::ledger::{Event, Ledger};
-use log::{LogModel, LogViolation};
+use log_model::{LogModel, LogViolation};
 use stream_model::{StreamModel, StreamViolation};
 
-pub use log::LogVerifier;
+pub use log_model::LogVerifier;
 
 /// The phrase that identifies a violation report about the loss of an acknowledged message.
 pub(crate) const LOST_ACK_MARKER: &str = "which was acknowledged";

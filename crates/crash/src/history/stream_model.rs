@@ -9,12 +9,12 @@ use std::collections::{BTreeMap, VecDeque};
 
 use corelog::{Ack, Appended, PartitionId};
 
-use super::log::LogViolation;
+use super::log_model::LogViolation;
 use super::{Crash, effective_level};
 use crate::changes::{
     BatchLocation, Change, PartitionSnapshot, STREAM, StreamSnapshot, TopicSnapshot,
 };
-use crate::content::BatchKey;
+use crate::batch_generator::BatchKey;
 use crate::ledger::Event;
 
 /// A violation and the partition that it concerns, if any.

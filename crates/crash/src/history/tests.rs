@@ -4,7 +4,7 @@
 use corelog::Appended;
 
 use super::*;
-use crate::content::{BatchGenerator, BatchKey};
+use crate::batch_generator::{BatchGenerator, BatchKey};
 
 const PLAIN: PartitionId = PartitionId::new(0, 0, 0);
 const FSYNC: PartitionId = PartitionId::new(0, 1, 0);

@@ -25,7 +25,7 @@ use super::faults::{self, FaultPeriod};
 use super::fixture::{builder, create_topics, histories, histories_with_generator};
 use super::traffic::{Traffic, TrafficCounters, TrafficCounts, await_drain, verify_partition};
 use super::{Answer, Disk, Kind};
-use crate::damage;
+use crate::damage_events;
 use crate::history::{Crash, History};
 use crate::runtime;
 use crate::setup::{JournalStats, Setup, generator_for_journals};
@@ -393,7 +393,7 @@ impl<'a> Round<'a> {
             verify_partition(history, &client, *id).map_err(|violation| violation.to_string())?;
         }
         let damaged = |event| Err(format!("corruption after a transient fault: {event}"));
-        damage::take_reported().map_or(Ok(()), damaged)
+        damage_events::take_reported().map_or(Ok(()), damaged)
     }
 
     /// Closes the engine, sometimes under faults. In that case the close may return an error.

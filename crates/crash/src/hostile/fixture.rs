@@ -6,7 +6,7 @@ use std::path::Path;
 use corelog::error::ChangeError;
 use corelog::{Client, Engine, EngineBuilder, Limits, PartitionId, TopicConfig};
 
-use crate::content::BatchGenerator;
+use crate::batch_generator::BatchGenerator;
 use crate::history::History;
 
 /// The number of partitions per topic. The first and the third belong to the same shard.

@@ -11,7 +11,7 @@ use corelog::calls::Call;
 use corelog::error::{AppendError, PollError, storage};
 use corelog::{Ack, Appended, Client, PartitionId, Poll};
 
-use crate::content::{BatchGenerator, BatchKey};
+use crate::batch_generator::{BatchGenerator, BatchKey};
 use crate::history::{Crash, History, Violation};
 use crate::ledger::Event;
 

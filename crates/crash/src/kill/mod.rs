@@ -14,7 +14,7 @@
 //! failure can therefore be replayed in a few rounds from its directory's seed.
 
 mod campaign;
-mod once;
+mod conditional_append;
 mod plan;
 mod producer;
 mod reader;
@@ -22,14 +22,14 @@ mod supervisor;
 mod writer;
 
 pub use campaign::{Campaign, Failure, Summary};
-pub use once::ConditionalAppendCampaign;
+pub use conditional_append::ConditionalAppendCampaign;
 pub use writer::WriterRun;
 
 use std::time::Duration;
 
 use corelog::{PartitionId, TopicConfig};
 
-use crate::content::BatchGenerator;
+use crate::batch_generator::BatchGenerator;
 use crate::setup::generator_for_journals;
 
 /// The id of the stream that the producers append to.

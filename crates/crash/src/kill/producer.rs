@@ -10,7 +10,7 @@ use corelog::error::AppendError;
 use corelog::{Ack, Appended, Client, Engine, PartitionId, ShardContext};
 use corelog_io::sim::Rng;
 
-use crate::content::BatchKey;
+use crate::batch_generator::BatchKey;
 use crate::ledger::Event;
 
 use super::writer::{AppendRequest, Workload};

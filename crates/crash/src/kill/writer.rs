@@ -13,8 +13,8 @@ use corelog_io::sim::Rng;
 
 use crate::changes::{Operator, read_snapshot};
 use crate::checker::{open_after_crash, small_engine};
-use crate::content::{BatchGenerator, BatchKey};
-use crate::damage;
+use crate::batch_generator::{BatchGenerator, BatchKey};
+use crate::damage_events;
 use crate::ledger::Event;
 use crate::runtime;
 use crate::setup::{JournalStats, Setup};
@@ -94,7 +94,7 @@ impl WriterRun {
     /// Runs the writer until it is killed or has shut down. The ledger goes to standard output.
     pub fn run(&self) {
         if self.journal {
-            damage::install_subscriber();
+            damage_events::install_subscriber();
         }
         Event::Opening.print();
         let builder = self.setup.apply(small_engine(&self.data, self.setup.shards));
@@ -128,7 +128,7 @@ impl WriterRun {
             Ok(found) => Event::StreamObserved(found).print(),
             Err(what) => return Event::Violation(what).print(),
         }
-        if let Some(event) = damage::take_reported() {
+        if let Some(event) = damage_events::take_reported() {
             return Event::Violation(format!("corruption after a kill: {event}")).print();
         }
         Event::Opened.print();

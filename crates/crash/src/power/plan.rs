@@ -7,7 +7,7 @@ use corelog::machine::SyncMethod;
 use corelog::{Ack, PartitionId, TopicConfig};
 use corelog_io::sim::Rng;
 
-use crate::content::BatchGenerator;
+use crate::batch_generator::BatchGenerator;
 use crate::setup::{Setup, generator_for_journals};
 
 /// The engine and its load in one round.

@@ -184,7 +184,7 @@ mod tests {
     use corelog::{Ack, Appended, PartitionId};
 
     use super::*;
-    use crate::content::BatchKey;
+    use crate::batch_generator::BatchKey;
 
     const PARTITION: PartitionId = PartitionId::new(0, 0, 0);
 

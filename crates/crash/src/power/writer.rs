@@ -15,7 +15,7 @@ use corelog_io::sim::Rng;
 use super::plan::WorkloadPlan;
 use crate::changes::{Operator, read_snapshot};
 use crate::checker::small_engine;
-use crate::content::BatchKey;
+use crate::batch_generator::BatchKey;
 use crate::ledger::Event;
 use crate::setup::JournalStats;
 use crate::topics::create_topic;

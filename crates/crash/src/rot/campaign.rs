@@ -22,12 +22,12 @@ use crate::setup::{JournalStats, Setup};
 use super::case::Case;
 use super::checker::{self, OpenResult, PartitionChecker};
 use super::corruption::{self, ENGINE_FILES};
-use super::dump::{DumpVerdict, dump_verdict};
-use super::expect::ExpectedDamage;
+use super::dump_tool::{DumpVerdict, dump_verdict};
+use super::expected_damage::ExpectedDamage;
 use super::journal_fault::{self, ACCEPT_LOSS_DIR};
-use super::misplaced;
-use super::reference::ReferenceDir;
-use super::working::WorkingCopy;
+use super::file_fault;
+use super::reference_dir::ReferenceDir;
+use super::working_copy::WorkingCopy;
 
 /// A round takes about 200 ms. After this long it is considered hung.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(60);
@@ -138,7 +138,7 @@ impl<'a> Campaign<'a> {
             for _ in 0..if targets_engine_files { 1 } else { 3 * self.reference.partitions.len() } {
                 let (reference, rng) = (self.reference, &mut self.rng);
                 cases.push(match (targets_engine_files, rng.below(4)) {
-                    (_, 0) => misplaced::random_case(reference, rng, targets_engine_files),
+                    (_, 0) => file_fault::random_case(reference, rng, targets_engine_files),
                     (true, _) => corruption::random_engine_file_case(reference, rng)?,
                     (false, _) => corruption::random_case(reference, rng)?,
                 });
@@ -156,8 +156,8 @@ impl<'a> Campaign<'a> {
     /// The reference directory cannot be read.
     pub fn run_all_cases(&mut self, mut progress: impl FnMut(Summary, usize)) -> io::Result<()> {
         let (reference, rng) = (self.reference, &mut self.rng);
-        let mut cases = misplaced::all_cases(reference, rng, false);
-        cases.extend(misplaced::all_cases(reference, rng, true));
+        let mut cases = file_fault::all_cases(reference, rng, false);
+        cases.extend(file_fault::all_cases(reference, rng, true));
         cases.extend(journal_fault::all_cases(reference, rng));
         cases.extend(corruption::all_engine_file_cases(reference, rng)?);
         cases.extend(corruption::all_cases(reference)?);

@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 use super::corruption::Corruption;
-use super::expect::ExpectedDamage;
+use super::expected_damage::ExpectedDamage;
 use super::journal_fault::JournalFault;
-use super::misplaced::FileFault;
-use super::reference::ReferenceDir;
+use super::file_fault::FileFault;
+use super::reference_dir::ReferenceDir;
 
 /// One fault to inject into a data directory. Passing its `Display` form to `--case` reproduces it.
 #[derive(Debug, Clone, PartialEq, Eq)]

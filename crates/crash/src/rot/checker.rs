@@ -10,9 +10,9 @@ use corelog::{Ack, Client, Engine, EngineBuilder, PartitionId, Poll};
 use corelog_format::BATCH_HEADER_LEN;
 use corelog_io::sim::Rng;
 
-use super::dump::DumpVerdict;
-use super::expect::ExpectedDamage;
-use super::reference::{ReferencePartition, StoredBatch, generate_batch, parse_header};
+use super::dump_tool::DumpVerdict;
+use super::expected_damage::ExpectedDamage;
+use super::reference_dir::{ReferencePartition, StoredBatch, generate_batch, parse_header};
 
 /// The maximum number of bytes requested per poll.
 const POLL_BYTES: usize = 1 << 20;

@@ -11,8 +11,8 @@ use corelog_format::{BATCH_HEADER_LEN, FRAME_HEADER_LEN, SLOT_LEN};
 use corelog_io::sim::Rng;
 
 use super::case::{Case, Fault};
-use super::expect::ExpectedDamage;
-use super::reference::{ReferenceDir, ReferencePartition};
+use super::expected_damage::ExpectedDamage;
+use super::reference_dir::{ReferenceDir, ReferencePartition};
 
 const SECTOR: u64 = 512;
 /// The number of bytes that the fields of a manifest or clock slot occupy. The rest of the slot is

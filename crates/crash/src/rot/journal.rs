@@ -13,7 +13,7 @@ use corelog_format::{
     scan_journal,
 };
 
-use super::reference::ReferencePartition;
+use super::reference_dir::ReferencePartition;
 
 /// One journal, as the writer left it.
 #[derive(Debug)]

@@ -20,9 +20,9 @@ use corelog_format::{JOURNAL_DIR, JOURNAL_RING_AT, SLOT_LEN};
 use corelog_io::sim::Rng;
 
 use super::case::{Case, Fault};
-use super::expect::ExpectedDamage;
+use super::expected_damage::ExpectedDamage;
 use super::journal::{RecordLocation, ReferenceJournal};
-use super::reference::ReferenceDir;
+use super::reference_dir::ReferenceDir;
 
 const SECTOR: usize = 512;
 const BLOCK: usize = 4096;

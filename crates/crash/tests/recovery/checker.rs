@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use corelog::{Ack, PartitionId, TopicConfig};
 use corelog_crash::checker::{CheckOptions, CheckStats, check_directory, small_engine};
-use corelog_crash::content::{BatchGenerator, BatchKey};
+use corelog_crash::batch_generator::{BatchGenerator, BatchKey};
 use corelog_crash::history::{Crash, History};
 use corelog_crash::ledger::Event;
 use corelog_crash::setup::Setup;

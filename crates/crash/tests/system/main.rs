@@ -3,7 +3,7 @@
 mod events;
 mod hostile;
 mod kill;
-mod mounted;
+mod mounted_disk;
 mod power;
 mod rot;
 

@@ -2,7 +2,7 @@
 
 use clap::{Parser, Subcommand};
 
-use crate::commands::about::args::{CompletionsArgs, ManArgs, SchemaArgs};
+use crate::commands::program_info::args::{CompletionsArgs, ManArgs, SchemaArgs};
 use crate::commands::bucket::args::BucketArgs;
 use crate::commands::decode::args::DecodeArgs;
 use crate::commands::diff::args::DiffArgs;

@@ -34,7 +34,7 @@ use crate::commands::topic_args::TopicArgs;
 use crate::failure::Failure;
 use crate::output::rows::RowFormat;
 use crate::output::style::Style;
-use crate::output::target::is_stdout;
+use crate::output::destination::is_stdout;
 use crate::scan::journal::backlog::Backlog;
 use crate::scan::select::Selection;
 use crate::scan::visit::Order;

@@ -6,8 +6,8 @@ use std::path::PathBuf;
 
 use clap_complete::Shell;
 
-use crate::commands::about;
-use crate::commands::about::args::Output;
+use crate::commands::program_info;
+use crate::commands::program_info::args::Output;
 use crate::commands::job::report_discovery;
 use crate::commands::repair;
 use crate::commands::repair::args::{IndexCommand, RepairArgs};
@@ -15,7 +15,7 @@ use crate::commands::repair::index_show;
 use crate::commands::verify;
 use crate::commands::verify::args::{VerifyArgs, jobs};
 use crate::failure::Failure;
-use crate::scan::records::{self, IncompleteBackup};
+use crate::scan::metadata_files::{self, IncompleteBackup};
 use crate::session::Session;
 use crate::source::discover::{self, AcceptedInputs, Discovery, Partition};
 
@@ -112,9 +112,9 @@ impl MaintenanceTask {
                 let partitions = repairable_partitions(session, found)?;
                 repair::run(session, &partitions, options)
             }
-            MaintenanceTask::Schema(output) => about::schema(session, output),
-            MaintenanceTask::Completions(shell) => about::completions(session, shell),
-            MaintenanceTask::Man(command) => about::man(session, &command),
+            MaintenanceTask::Schema(output) => program_info::schema(session, output),
+            MaintenanceTask::Completions(shell) => program_info::completions(session, shell),
+            MaintenanceTask::Man(command) => program_info::man(session, &command),
         }
     }
 }
@@ -135,7 +135,7 @@ fn repairable_partitions(
         found.data_dirs.iter().filter_map(|data_dir| IncompleteBackup::at(data_dir)).collect();
     let mut partitions = report_discovery(session, found)?;
     partitions.retain(|partition| {
-        let backup = records::enclosing_incomplete_backup(&partition.dir);
+        let backup = metadata_files::enclosing_incomplete_backup(&partition.dir);
         let is_repairable = backup.is_none();
         refused.extend(backup);
         is_repairable

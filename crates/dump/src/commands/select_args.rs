@@ -6,7 +6,7 @@ use clap::Args;
 use clap::error::ErrorKind;
 use regex::bytes::{Regex, RegexBuilder};
 
-use crate::scan::ranges;
+use crate::scan::offset_parsing;
 use crate::scan::select::{Selection, UserHeaderFilter};
 use crate::scan::time_range::{self, TimeRange};
 
@@ -14,7 +14,7 @@ use crate::scan::time_range::{self, TimeRange};
 #[derive(Debug, Args)]
 pub(crate) struct SelectArgs {
     /// Select offsets: A..B (excluding B), A.., ..B or a single offset.
-    #[arg(long, value_name = "A..B", value_parser = ranges::offsets, allow_hyphen_values = true)]
+    #[arg(long, value_name = "A..B", value_parser = offset_parsing::offsets, allow_hyphen_values = true)]
     offset: Option<Range<u64>>,
     /// Select batches by server timestamp: A..B, A.., ..B or a single day. Each bound is a date or
     /// time (2026-11-29 20:22:26, in UTC unless a zone is given), a relative time (-1h30m, now,
@@ -41,7 +41,7 @@ pub(crate) struct SelectArgs {
 /// Parses a message id into the two values that it may denote. Clients store a UUID either as a
 /// little-endian number or byte for byte, so both byte orders must match.
 fn parse_message_id(text: &str) -> Result<[u128; 2], String> {
-    if let Some(id) = ranges::parse_number(text) {
+    if let Some(id) = offset_parsing::parse_number(text) {
         return Ok([id, id]);
     }
     let uuid = text.trim().trim_start_matches("urn:uuid:").trim_matches(['{', '}']);

@@ -7,9 +7,9 @@ use clap::Args;
 use corelog_format::{ACCEPT_LOSS, JOURNAL_DIR, journal_file_name};
 
 use crate::failure::{EscapedPath, Failure};
-use crate::output::names::TopicNames;
+use crate::output::topic_names::TopicNames;
 use crate::scan::catalog::partition_directory;
-use crate::scan::records::{self, IncompleteBackup};
+use crate::scan::metadata_files::{self, IncompleteBackup};
 use crate::scan::topics::{Topics, partition_key};
 use crate::source::discover::{self, AcceptedInputs, Discovery, Partition};
 
@@ -156,7 +156,7 @@ impl TopicArgs {
         let dirs = topics.catalog.directories().map(|dir| data_dir.join(dir));
         let mut lost: BTreeSet<PathBuf> = dirs
             .filter(|dir| roots.iter().any(|root| dir.starts_with(root)))
-            .filter(|dir| records::is_lost(dir) && partition_key(dir).is_some_and(is_selected))
+            .filter(|dir| metadata_files::is_lost(dir) && partition_key(dir).is_some_and(is_selected))
             .collect();
         let dir = data_dir.join(JOURNAL_DIR);
         if !dir.join(ACCEPT_LOSS).exists() {
@@ -188,7 +188,7 @@ impl TopicArgs {
         }
         for partition in std::mem::take(&mut found.partitions) {
             let (dir, own) = (&partition.dir, partition_dir(&partition));
-            match records::data_dir(own).and_then(|data_dir| selected.get(&data_dir)) {
+            match metadata_files::data_dir(own).and_then(|data_dir| selected.get(&data_dir)) {
                 None => found.failures.push(unnamed(dir, "is not in a data directory")),
                 Some(Ok(_)) if partition.names.is_none() => {
                     found.ignore(dir, "the catalog does not list it")
@@ -262,7 +262,7 @@ pub(super) fn add_names(found: &mut Discovery) -> Catalogs {
     let read = |data_dir: &PathBuf| Topics::read(&data_dir.join(CATALOG_FILE));
     let mut catalogs: Catalogs = found.data_dirs.iter().map(|it| (it.clone(), read(it))).collect();
     for partition in &mut found.partitions {
-        if let Some(data_dir) = records::data_dir(partition_dir(partition))
+        if let Some(data_dir) = metadata_files::data_dir(partition_dir(partition))
             && let Ok(topics) = catalogs.entry(data_dir).or_insert_with_key(read)
         {
             partition.names = topics.names_of(partition_dir(partition));

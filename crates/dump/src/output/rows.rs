@@ -12,7 +12,7 @@ use corelog_format::{BatchHeader, Frame};
 use serde::Serialize;
 
 use crate::output::json::{self, DisplayString, Hex, Out};
-use crate::output::names::TopicNames;
+use crate::output::topic_names::TopicNames;
 use crate::output::render::{self, BatchFields, HumanHeaders};
 use crate::output::style::{Colour, Style};
 use crate::output::time::Utc;

@@ -12,7 +12,7 @@ use redb::{
     TableError,
 };
 
-use crate::scan::records::read_small_file;
+use crate::scan::metadata_files::read_small_file;
 
 /// The maximum size of a catalog that is read. A million partitions take about a fifth of this.
 const BYTES_MAX: u64 = 512 << 20;

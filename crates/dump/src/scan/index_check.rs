@@ -7,7 +7,7 @@ use corelog_format::{BatchHeader, INDEX_ENTRY_LEN, IndexEntry, first_nonzero};
 use serde_json::Value;
 
 use crate::failure::Failure;
-use crate::scan::durable::DurableState;
+use crate::scan::durable_mark::DurableState;
 use crate::source::discover::Segment;
 use crate::source::{AccessOptions, Source};
 

@@ -7,17 +7,17 @@
 //! consumer offsets, journals and the catalog.
 
 pub(crate) mod catalog;
-pub(crate) mod coverage;
+pub(crate) mod gap_detection;
 pub(crate) mod cursor;
-pub(crate) mod durable;
+pub(crate) mod durable_mark;
 pub(crate) mod headers;
-pub(crate) mod identity;
+pub(crate) mod partition_identity;
 pub(crate) mod index_build;
 pub(crate) mod index_check;
 pub(crate) mod journal;
-pub(crate) mod newest;
-pub(crate) mod ranges;
-pub(crate) mod records;
+pub(crate) mod merge_newest_first;
+pub(crate) mod offset_parsing;
+pub(crate) mod metadata_files;
 pub(crate) mod resync;
 pub(crate) mod reverse;
 pub(crate) mod seek;
@@ -27,4 +27,4 @@ pub(crate) mod time_range;
 pub(crate) mod topics;
 pub(crate) mod visit;
 pub(crate) mod walk;
-pub(crate) mod watch;
+pub(crate) mod partition_watcher;

@@ -16,7 +16,7 @@ use crate::failure::Failure;
 use crate::scan::index_check::index_path_of;
 use crate::scan::select::Selection;
 use crate::scan::walk::{BatchBoundary, SegmentFacts};
-use crate::source::map::AccessPattern;
+use crate::source::mmap::AccessPattern;
 use crate::source::{AccessOptions, Source, SymlinkPolicy};
 
 const ENTRY_BYTES: u64 = INDEX_ENTRY_LEN as u64;

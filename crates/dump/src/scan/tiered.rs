@@ -7,7 +7,7 @@ use corelog_format::tier::{Fork, MANIFEST_COPY_FILE, OWNER_FILE, RemoteManifest,
 use corelog_format::{SLOT_LEN, TieredManifest, gap_file_name};
 use corelog_io::store::WHOLE_OBJECT_BYTES_MAX;
 
-use crate::scan::records::{data_dir, read_small_file};
+use crate::scan::metadata_files::{data_dir, read_small_file};
 use crate::source::discover::list;
 
 /// The tiering records of one partition.

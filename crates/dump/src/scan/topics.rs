@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use redb::{Key, ReadTransaction, ReadableTable, TableDefinition};
 
-use crate::output::names::TopicNames;
+use crate::output::topic_names::TopicNames;
 use crate::scan::catalog::{self, Catalog};
-use crate::scan::durable::DurableState;
+use crate::scan::durable_mark::DurableState;
 
 const RECORD_VERSION: [u8; 2] = 2_u16.to_le_bytes();
 

@@ -7,9 +7,9 @@ use std::path::Path;
 use corelog_format::Batch;
 
 use crate::failure::{EscapedPath, Failure};
-use crate::output::names::TopicNames;
-use crate::scan::coverage::{Coverage, listed_offsets};
-use crate::scan::durable::{self, DurableState};
+use crate::output::topic_names::TopicNames;
+use crate::scan::gap_detection::{Coverage, listed_offsets};
+use crate::scan::durable_mark::{self, DurableState};
 use crate::scan::journal::backlog::Backlog;
 use crate::scan::journal::merge::BacklogMerge;
 use crate::scan::reverse::ReverseWalk;
@@ -96,7 +96,7 @@ pub(super) fn visit_partition(
         coverage.expect_offsets(offsets);
     }
     let mut merge = BacklogMerge::new(partition, backlog, selection, order);
-    let durable = durable::load(session, &partition.dir)?;
+    let durable = durable_mark::load(session, &partition.dir)?;
     let mut segments = selected_segments(partition, selection);
     if order == Order::Backwards {
         segments.reverse();
@@ -196,7 +196,7 @@ impl SegmentVisit<'_> {
         on: &mut OnBatch<'_>,
     ) -> Result<Flow, Failure> {
         let SegmentVisit { partition, segment, durable, selection, .. } = *self;
-        let facts = durable::segment_facts(partition, segment, durable);
+        let facts = durable_mark::segment_facts(partition, segment, durable);
         let times_rise = durable.has_increasing_timestamps(segment);
         let can_skip_start = selection.offsets.start > 0 || times_rise && selection.times.start > 0;
         let mut index = match can_skip_start || order == Order::Backwards {

@@ -19,7 +19,7 @@ use corelog_format::{
 };
 
 use crate::failure::{EscapedPath, Failure};
-use crate::output::names::TopicNames;
+use crate::output::topic_names::TopicNames;
 use crate::source::export;
 use crate::source::input::{self, Input, Spool};
 use crate::source::kind::{self, ContentKind};

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use corelog_format::{BATCH_HEADER_LEN, BatchHeader, FileKind, UnverifiedBatch, parse_file_name};
 
 use super::discover::{Segment, partition_id};
-use super::map::AccessPattern;
+use super::mmap::AccessPattern;
 use super::{AccessOptions, Source, input, kind};
 use crate::failure::{EscapedPath, Failure};
 use crate::scan::resync::{self, ResyncBudget, ResyncResult};

@@ -16,7 +16,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::{Mode, OFlags};
 
 use super::kind::{self, ContentKind, SEARCH_BYTES};
-use super::map::AccessPattern;
+use super::mmap::AccessPattern;
 use super::{AccessOptions, Source, SymlinkPolicy};
 use crate::failure::{EscapedPath, Failure};
 

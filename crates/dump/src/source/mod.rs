@@ -9,14 +9,14 @@ pub(crate) mod discover;
 pub(crate) mod export;
 pub(crate) mod input;
 pub(crate) mod kind;
-pub(crate) mod live;
-pub(crate) mod map;
+pub(crate) mod flock;
+pub(crate) mod mmap;
 mod read_ahead;
 mod reader;
 pub(crate) mod sigbus;
 #[cfg(test)]
 mod tests;
-mod whole;
+mod whole_file_reader;
 
 use std::fs::File;
 use std::ops::Range;
@@ -31,10 +31,10 @@ use corelog_format::first_nonzero;
 use crate::failure::Failure;
 use crate::output::progress::Progress;
 
-use live::FlockStatus;
-use map::{AccessPattern, Mapping};
+use flock::FlockStatus;
+use mmap::{AccessPattern, Mapping};
 use reader::{BlockReader, FileRef};
-use whole::WholeFileReader;
+use whole_file_reader::WholeFileReader;
 
 /// The number of bytes that one read fetches, and the default length of a window into a mapping. A
 /// read of this size costs far less than checksumming its data.
@@ -120,7 +120,7 @@ impl Source {
             return Err(Failure::unusable_path(path, "not a regular file"));
         }
         let lock_status =
-            if access.ignore_locks { FlockStatus::Unlocked } else { live::flock_status(&file) };
+            if access.ignore_locks { FlockStatus::Unlocked } else { flock::flock_status(&file) };
         let len = metadata.len();
         if access.use_direct_io || lock_status != FlockStatus::Unlocked {
             enable_direct_io(&file, path, access.use_direct_io)?;

@@ -10,7 +10,7 @@ use serde_json::json;
 
 use crate::follow::Follower;
 use crate::journal::journal_report;
-use crate::missing::with_slow_reader;
+use crate::missing_data::with_slow_reader;
 use crate::schema::assert_matches_schema;
 use crate::support::{Scratch, dump, with_path};
 

@@ -1,7 +1,7 @@
 //! The builder that configures and opens an engine.
 
 mod journal;
-mod syncs;
+mod sync_options;
 
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
@@ -16,8 +16,8 @@ use corelog_runtime::{
 use corelog_shard::{ControlError, PartitionId, ShardThread, Shards};
 use corelog_storage::{OnGap, OpenReport};
 
-use crate::api::context::ShardContext;
-use crate::api::control::EngineControl;
+use crate::api::shard_context::ShardContext;
+use crate::api::engine_control::EngineControl;
 use crate::api::engine::Engine;
 use crate::api::shard_main::{self, ShardSettings};
 use crate::catalog::{CatalogHandle, fail_if_catalog_lost, now_us};
@@ -28,12 +28,12 @@ use crate::jobs::user_tasks::JobQueue;
 use crate::lifecycle::backup::refuse_incomplete;
 use crate::lifecycle::error::OpenError;
 use crate::lifecycle::journals::Journals;
-use crate::lifecycle::opening::{OpenRules, PartitionOpenResult};
+use crate::lifecycle::partition_opener::{OpenRules, PartitionOpenResult};
 use crate::lifecycle::progress::{OpenProgress, ProgressListener, ProgressTracker};
 use crate::lifecycle::reconcile::{Reconciler, StartupResult};
 use crate::lifecycle::tier::settings::Tier;
-use crate::lifecycle::tier::worker::{TierWorker, discard};
-use crate::lifecycle::tier::{restore, restrictions};
+use crate::lifecycle::tier::worker::{TierWorker, catalog_conflict};
+use crate::lifecycle::tier::{restore, deletion_restrictions};
 use crate::limits::{FOREVER, InvalidLimit, Limits};
 use crate::machine::Resources;
 use crate::observe::{Events, PanicStats, ScaledDefaults, is_clean, ticks};
@@ -401,13 +401,13 @@ impl EngineBuilder {
         // From here on, an early return drops this guard, which shuts the shards down.
         let guard = StartupGuard { shards: &shards, runtime: Some(runtime) };
         fail_if_catalog_lost(&dir, self.open_rules.strict_directories)?;
-        discard::expire_stale_marker(&dir).map_err(OpenError::Directory)?;
+        catalog_conflict::expire_stale_marker(&dir).map_err(OpenError::Directory)?;
         let catalog =
             CatalogHandle::open(&dir.catalog_path(), self.limits.group_limits(), &events)?;
-        discard::expire_if_for_other_catalog(&dir, catalog.model().claim())
+        catalog_conflict::expire_if_for_other_catalog(&dir, catalog.model().claim())
             .map_err(OpenError::Directory)?;
         let is_tier_configured = self.tier.is_some() || self.is_tier_paused;
-        restrictions::load(&dir, &catalog, is_tier_configured, &ownership.restrictions);
+        deletion_restrictions::load(&dir, &catalog, is_tier_configured, &ownership.restrictions);
         let journals = Journals::recover(
             dir.clone(),
             shards.clone(),

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use corelog_format::{FormatError, Identifier, Name, OptionsBlock, Partitioning};
 use corelog_shard::PartitionId;
 
-use crate::api::change::Change;
-use crate::api::control::EngineControl;
-use crate::api::proposal::{Proposal, Proposer};
+use crate::api::pending_change::Change;
+use crate::api::engine_control::EngineControl;
+use crate::api::catalog_replication::{Proposal, Proposer};
 use crate::api::router::Router;
 use crate::catalog::{
     CatalogItem, CatalogModel, ChangeError, ChangePlan, GroupInfo, Resolved, StreamInfo, TopicInfo,

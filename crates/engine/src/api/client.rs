@@ -14,9 +14,9 @@ use corelog_storage::{
 };
 
 use crate::api::catalog::Catalog;
-use crate::api::control::{EngineControl, PendingShardStats};
+use crate::api::engine_control::{EngineControl, PendingShardStats};
 use crate::api::error::ReopenError;
-use crate::api::group_calls::{MemberPoll, MemberStore};
+use crate::api::member_futures::{MemberPoll, MemberStore};
 use crate::api::groups::Groups;
 use crate::api::poll::Poll;
 use crate::api::stats::EngineStats;

@@ -13,8 +13,8 @@ use corelog_shard::{ClientLimits, CloseReport, ControlError, ShardThread, Shards
 
 use crate::api::builder::{EngineBuilder, OpenSummary};
 use crate::api::client::Client;
-use crate::api::context::ShardContext;
-use crate::api::control::EngineControl;
+use crate::api::shard_context::ShardContext;
+use crate::api::engine_control::EngineControl;
 use crate::api::error::CloseError;
 use crate::data_dir::lock::DirLock;
 use crate::jobs::run::{self, ReplySlot, RunError};

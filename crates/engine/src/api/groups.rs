@@ -6,8 +6,8 @@ use std::sync::Arc;
 use corelog_shard::{Call, OffsetError, PartitionId, PollCall, PollError, Unavailable};
 use corelog_storage::{ConsumerKey, PollQuery};
 
-use crate::api::control::EngineControl;
-use crate::api::group_calls::{MemberCall, MemberPoll, MemberStore};
+use crate::api::engine_control::EngineControl;
+use crate::api::member_futures::{MemberCall, MemberPoll, MemberStore};
 use crate::api::poll::Poll;
 use crate::groups::{
     Assignment, ClientId, GroupDetails, GroupError, GroupId, GroupOffsetError, GroupPollError,

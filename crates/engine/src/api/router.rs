@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use corelog_format::{Identifier, Partitioning};
 use corelog_shard::PartitionId;
 
-use crate::api::control::EngineControl;
+use crate::api::engine_control::EngineControl;
 use crate::catalog::{Resolved, TopicRoute};
 use crate::groups::GroupId;
 

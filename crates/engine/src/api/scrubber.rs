@@ -11,7 +11,7 @@ use futures_lite::future::{block_on, or};
 use futures_timer::Delay;
 
 use crate::api::client::Client;
-use crate::api::control::EngineControl;
+use crate::api::engine_control::EngineControl;
 use crate::catalog::now_us;
 use crate::lifecycle::scrub_record::{ScrubProgress, ScrubReport, ScrubStatus};
 

@@ -13,7 +13,7 @@ use corelog_runtime::{RealPlatform, SCHEDULER, ShardMain};
 use corelog_shard::{Seat, Shard, ShardThread};
 use corelog_storage::{CoordinatorSlot, Ownership, TierConfig};
 
-use crate::api::context::{BufferLender, ShardContext};
+use crate::api::shard_context::{BufferLender, ShardContext};
 use crate::jobs::user_tasks::{JobQueue, UserTasks};
 use crate::limits::Limits;
 use crate::observe::{Meter, PanicStats, ShardObserver};

@@ -19,26 +19,26 @@
 //! | `headroom` | disk space that lets a deletion be recorded on a full disk |
 //! | `store`, `record`, `key` | the database tables, the encoding of their rows, and their keys |
 
-mod adopt;
-mod copy;
+mod adopt_unlisted;
+mod snapshot;
 mod error;
-mod headroom;
+mod disk_reserve;
 mod info;
-mod key;
+mod row_key;
 mod lookup;
 mod merge;
 mod model;
 mod named_map;
-mod offline;
+mod offline_access;
 mod plan;
-mod protocol;
+mod directory_steps;
 mod record;
-mod remote;
-mod replicated;
-mod restored;
+mod remote_encoding;
+mod replicated_changes;
+mod replica_restore;
 mod row;
 mod store;
-mod tiered;
+mod bucket_state;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
@@ -52,17 +52,17 @@ use corelog_io::{IoError, IoOp};
 use corelog_shard::{Follow, PartitionId};
 use corelog_storage::LogConfig;
 
-pub(crate) use copy::CatalogCopy;
+pub(crate) use snapshot::CatalogCopy;
 pub use error::{CatalogError, CatalogItem, ChangeError};
 pub use info::{GroupInfo, Identity, Resolved, StreamInfo, TopicInfo};
 pub(crate) use lookup::TopicRoute;
 pub(crate) use merge::{IdConflict, MergeSide, MergedCatalog};
 pub(crate) use model::CatalogModel;
 pub(crate) use plan::{ChangePlan, EndedIncarnation};
-pub(crate) use protocol::{DirectoryStep, startup_steps, steps_after_change};
-pub(crate) use restored::SurvivingState;
+pub(crate) use directory_steps::{DirectoryStep, startup_steps, steps_after_change};
+pub(crate) use replica_restore::SurvivingState;
 use store::CatalogStore;
-pub(crate) use tiered::{OwnerClaim, TierCatalogView, create_from_saved};
+pub(crate) use bucket_state::{OwnerClaim, TierCatalogView, create_from_saved};
 
 use crate::data_dir::{DataDir, DirContents};
 use crate::groups::{GroupLimits, MembershipRegistry};

@@ -28,7 +28,7 @@ const fn field(at: usize, len: usize) -> Field {
 }
 
 /// The fixed fields of a stream record or a group record. The name follows them.
-mod named {
+mod stream_or_group {
     use super::{Field, field};
     pub(super) const VERSION: Field = field(0, 2);
     pub(super) const NAME_LEN: Field = field(2, 1);
@@ -165,22 +165,22 @@ fn name_and_rest<'a>(
 
 /// Encodes a stream or group record, which consists of a creation time and a name.
 fn encode_named(created_us: u64, name: &str) -> Vec<u8> {
-    let mut bytes = vec![0; named::LEN];
-    named::VERSION.put(&mut bytes, u64::from(VERSION));
-    named::NAME_LEN.put(&mut bytes, name.len() as u64);
-    named::CREATED_US.put(&mut bytes, created_us);
+    let mut bytes = vec![0; stream_or_group::LEN];
+    stream_or_group::VERSION.put(&mut bytes, u64::from(VERSION));
+    stream_or_group::NAME_LEN.put(&mut bytes, name.len() as u64);
+    stream_or_group::CREATED_US.put(&mut bytes, created_us);
     bytes.extend_from_slice(name.as_bytes());
     bytes
 }
 
 fn decode_named(record: &'static str, bytes: &[u8]) -> Result<(u64, Arc<str>), CatalogError> {
-    check_fixed_part(record, bytes, named::LEN, named::RESERVED)?;
-    let name_len = named::NAME_LEN.get(bytes);
-    let (name, rest) = name_and_rest(record, &bytes[named::LEN..], name_len)?;
+    check_fixed_part(record, bytes, stream_or_group::LEN, stream_or_group::RESERVED)?;
+    let name_len = stream_or_group::NAME_LEN.get(bytes);
+    let (name, rest) = name_and_rest(record, &bytes[stream_or_group::LEN..], name_len)?;
     if !rest.is_empty() {
         return Err(CatalogError::damaged(format!("a {record} record is too long")));
     }
-    Ok((named::CREATED_US.get(bytes), name))
+    Ok((stream_or_group::CREATED_US.get(bytes), name))
 }
 
 impl StreamRecord {

@@ -22,7 +22,7 @@ use redb::{
 
 use super::record::{GroupRecord, PartitionRecord, StreamRecord, TopicRecord};
 use super::row::Row;
-use super::{CatalogError, EndedIncarnation, OwnerClaim, headroom, key};
+use super::{CatalogError, EndedIncarnation, OwnerClaim, disk_reserve, row_key};
 use crate::data_dir::durable;
 use crate::observe::Events;
 
@@ -108,7 +108,7 @@ impl CatalogStore {
                 open_memory_copy(path)
             }
             CatalogError::Io(error) if error.is_full() => {
-                headroom::release(path);
+                disk_reserve::release(path);
                 open(path)
             }
             error => Err(error),
@@ -121,7 +121,7 @@ impl CatalogStore {
         };
         store.check_version(&database)?;
         store.database.replace(Some(database));
-        headroom::reserve(path);
+        disk_reserve::reserve(path);
         Ok(store)
     }
 
@@ -167,7 +167,7 @@ impl CatalogStore {
             for row in deleted.iter().map_err(|e| self.convert_error(e))? {
                 let (partition, incarnation) = row.map_err(|e| self.convert_error(e))?.0.value();
                 rows.push(Row::DirectoryTombstone(EndedIncarnation {
-                    id: key::partition_id(partition),
+                    id: row_key::partition_id(partition),
                     incarnation,
                 }));
             }
@@ -237,7 +237,7 @@ impl CatalogStore {
         let topics = read.open_table(TOPICS).map_err(|e| self.convert_error(e))?;
         for row in topics.iter().map_err(|e| self.convert_error(e))? {
             let (topic, record) = row.map_err(|e| self.convert_error(e))?;
-            let (stream, id) = key::topic_ids(topic.value());
+            let (stream, id) = row_key::topic_ids(topic.value());
             let record = TopicRecord::decode(record.value()).map_err(|e| self.add_path(e))?;
             rows.push(Row::Topic { stream, id, record: Some(record) });
         }
@@ -245,13 +245,13 @@ impl CatalogStore {
         for row in partitions.iter().map_err(|e| self.convert_error(e))? {
             let (partition, record) = row.map_err(|e| self.convert_error(e))?;
             let record = PartitionRecord::decode(record.value()).map_err(|e| self.add_path(e))?;
-            let id = key::partition_id(partition.value());
+            let id = row_key::partition_id(partition.value());
             rows.push(Row::Partition { id, record: Some(record) });
         }
         let groups = read.open_table(GROUPS).map_err(|e| self.convert_error(e))?;
         for row in groups.iter().map_err(|e| self.convert_error(e))? {
             let (group, record) = row.map_err(|e| self.convert_error(e))?;
-            let (stream, topic, id) = key::group_ids(group.value());
+            let (stream, topic, id) = row_key::group_ids(group.value());
             let record = GroupRecord::decode(record.value()).map_err(|e| self.add_path(e))?;
             rows.push(Row::Group { stream, topic, id, record: Some(record) });
         }
@@ -271,7 +271,7 @@ impl CatalogStore {
         if rows.iter().any(|row| {
             matches!(row, Row::DirectoryTombstone(_) | Row::Claim(_) | Row::GracePeriodStart(..))
         }) {
-            headroom::release(&self.path);
+            disk_reserve::release(&self.path);
         }
         // Take the database out, and put it back only on success, so that a panic also forces a
         // rewrite.
@@ -287,7 +287,7 @@ impl CatalogStore {
         } else {
             self.database.replace(Some(database));
         }
-        headroom::reserve(&self.path);
+        disk_reserve::reserve(&self.path);
         changed.map_err(|error| self.convert_error(error))
     }
 
@@ -337,7 +337,7 @@ fn put_rows(write: &WriteTransaction, rows: &[Row]) -> Result<(), redb::Error> {
     let mut partitions = write.open_table(PARTITIONS)?;
     let mut groups = write.open_table(GROUPS)?;
     let mut deleted = write.open_table(DIRECTORY_TOMBSTONES)?;
-    let tombstone = |ended: &EndedIncarnation| (key::partition(ended.id), ended.incarnation);
+    let tombstone = |ended: &EndedIncarnation| (row_key::partition(ended.id), ended.incarnation);
     let was_plain = meta.get(META_VERSION)?.is_none_or(|found| found.value() <= VERSION_PLAIN);
     let is_newer = |row: &Row| {
         matches!(
@@ -385,22 +385,22 @@ fn put_rows(write: &WriteTransaction, rows: &[Row]) -> Result<(), redb::Error> {
                 streams.insert(id, &record.encode()[..])?;
             }
             Row::Topic { stream, id, record: None } => {
-                topics.remove(key::topic(*stream, *id))?;
+                topics.remove(row_key::topic(*stream, *id))?;
             }
             Row::Topic { stream, id, record: Some(record) } => {
-                topics.insert(key::topic(*stream, *id), &record.encode()[..])?;
+                topics.insert(row_key::topic(*stream, *id), &record.encode()[..])?;
             }
             Row::Partition { id, record: None } => {
-                partitions.remove(key::partition(*id))?;
+                partitions.remove(row_key::partition(*id))?;
             }
             Row::Partition { id, record: Some(record) } => {
-                partitions.insert(key::partition(*id), &record.encode()[..])?;
+                partitions.insert(row_key::partition(*id), &record.encode()[..])?;
             }
             Row::Group { stream, topic, id, record: None } => {
-                groups.remove(key::group(*stream, *topic, *id))?;
+                groups.remove(row_key::group(*stream, *topic, *id))?;
             }
             Row::Group { stream, topic, id, record: Some(record) } => {
-                groups.insert(key::group(*stream, *topic, *id), &record.encode()[..])?;
+                groups.insert(row_key::group(*stream, *topic, *id), &record.encode()[..])?;
             }
         }
     }
@@ -427,7 +427,7 @@ impl Drop for CatalogStore {
     /// free the space preallocated after its end.
     fn drop(&mut self) {
         if self.database.take().is_some() {
-            headroom::reserve(&self.path);
+            disk_reserve::reserve(&self.path);
         }
     }
 }

@@ -24,7 +24,7 @@ use corelog_shard::{Client, ControlError, PartitionId, Unavailable};
 use corelog_storage::{AppendError, LogError, MANIFEST_FILE, Snapshot};
 
 use self::remote::PartitionDownload;
-use super::copy::{Copier, to_io_error, write_new_file};
+use super::backup_copier::{Copier, to_io_error, write_new_file};
 use super::error::OpenError;
 use super::tier::owner_file;
 use super::tier::settings::Tier;

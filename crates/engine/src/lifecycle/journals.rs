@@ -27,9 +27,9 @@ use corelog_io::{IoError, IoOp};
 use corelog_shard::{Bell, ControlError, PartitionId, Shards};
 use corelog_storage::{JournalConfig, OpenError as StorageError, Recovered, Replay};
 
-use super::decision::DecisionMarker;
+use super::operator_decision::DecisionMarker;
 use super::error::OpenError;
-use super::opening::{
+use super::partition_opener::{
     LOCK_RETRY_DELAY, LOCK_TIMEOUT, call_with_retry, retry_while_busy, wait_with_retry,
 };
 use crate::catalog::{CatalogModel, CatalogWriter, EndedIncarnation, now_us};

@@ -15,12 +15,12 @@
 //! | `error` | the errors of opening an engine |
 
 pub(crate) mod backup;
-mod copy;
-pub(crate) mod decision;
-mod deferred;
+mod backup_copier;
+pub(crate) mod operator_decision;
+mod deferred_open;
 pub(crate) mod error;
 pub(crate) mod journals;
-pub(crate) mod opening;
+pub(crate) mod partition_opener;
 pub(crate) mod progress;
 pub(crate) mod rebuild;
 pub(crate) mod reconcile;

@@ -20,7 +20,7 @@ use crate::data_dir::lock::DirLock;
 use crate::data_dir::{DataDir, DirContents, durable, list, read_file_prefix};
 use crate::groups::{GroupId, GroupLimits};
 use crate::lifecycle::error::OpenError;
-use crate::lifecycle::tier::worker::saved;
+use crate::lifecycle::tier::worker::saved_catalog;
 use crate::observe::Events;
 use crate::topic::TopicOptions;
 
@@ -170,7 +170,7 @@ fn open_draft(dir: &DataDir, draft: &Path) -> Result<(CatalogHandle, DraftSource
     let events = Events::new(dir.root(), Duration::MAX);
     let open = || CatalogHandle::open(draft, GroupLimits::default(), &events);
     let _ = fs::remove_file(draft);
-    let saved = saved::load(dir);
+    let saved = saved_catalog::load(dir);
     let is_superseded = |model: &CatalogModel| {
         saved.as_ref().is_some_and(|saved| {
             TierCatalogView::from_model(model).is_superseded_by(&saved.catalog)

@@ -17,9 +17,9 @@ use crate::catalog::{
     EndedIncarnation, PartitionEntry, startup_steps, steps_after_change,
 };
 use crate::data_dir::{DataDir, DirContents, list};
-use crate::lifecycle::deferred::{DeferredPartitions, SweepPriority};
+use crate::lifecycle::deferred_open::{DeferredPartitions, SweepPriority};
 use crate::lifecycle::journals::Journals;
-use crate::lifecycle::opening::{
+use crate::lifecycle::partition_opener::{
     OpenRules, PartitionOpenResult, PartitionOpener, is_io_error, is_out_of_space, open_failure,
     other_incarnation, retry_while_busy,
 };

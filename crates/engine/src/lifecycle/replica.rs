@@ -9,7 +9,7 @@ use corelog_format::ACCEPT_LOSS;
 use corelog_shard::PartitionId;
 
 use super::error::OpenError;
-use super::tier::worker::saved;
+use super::tier::worker::saved_catalog;
 use super::trash::set_aside_as_sibling;
 use crate::catalog::{CatalogError, CatalogHandle, CatalogModel, SurvivingState};
 use crate::data_dir::lock::DirLock;
@@ -79,7 +79,7 @@ impl OfflineReplica {
             journal_count: journals
                 .last()
                 .map_or(0, |last| last.saturating_add(1).min(u16::MAX.into())),
-            saved_bucket_catalog: saved::load(&self.dir),
+            saved_bucket_catalog: saved_catalog::load(&self.dir),
             claim: previous.and_then(|catalog| catalog.model().claim()),
         };
         let mut names = (1_u64..).map(|copy| path.with_extension(format!("redb.old-{copy}")));

@@ -13,7 +13,7 @@ use corelog_format::{BATCH_HEADER_LEN, JOURNAL_RING_AT, Manifest, SLOT_LEN, segm
 use corelog_testkit::wait::until;
 
 use crate::chosen;
-use crate::ledger::*;
+use crate::journal_support::*;
 use crate::support::*;
 
 /// Returns a crash image with two shards and four partitions. Each partition has three batches that

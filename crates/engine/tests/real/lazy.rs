@@ -13,7 +13,7 @@ use corelog::{Ack, Client, Poll, TopicConfig};
 use corelog_testkit::wait::until;
 
 use crate::callers::block_on;
-use crate::ledger::*;
+use crate::journal_support::*;
 use crate::support::*;
 
 /// Returns the numbers of the first topic's partitions that have a directory.

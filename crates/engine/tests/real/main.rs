@@ -1,7 +1,7 @@
 //! The engine through its public interface, on the real disk: directories under the target
 //! directory, O_DIRECT, io_uring, no mocks.
 
-mod adopt;
+mod iggy_files;
 mod append_messages;
 mod backup;
 mod busy_shard;
@@ -9,7 +9,7 @@ mod callers;
 mod catalog;
 mod catalog_crashes;
 mod chosen;
-mod conditional;
+mod conditional_appends;
 mod consumers;
 mod directories;
 mod embedding;
@@ -23,7 +23,7 @@ mod groups;
 mod journal;
 mod lazy;
 mod leaks;
-mod ledger;
+mod journal_support;
 mod limits;
 mod log;
 mod lost_executor;

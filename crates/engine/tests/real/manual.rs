@@ -6,7 +6,7 @@ use std::path::Path;
 use crate::support::{child_command, child_dir, fresh_dir};
 
 #[rustfmt::skip]
-mod readme {
+mod readme_example {
     use corelog::{Ack, Engine, Message, Poll, TopicConfig, machine::Runtime};
 
     fn main() -> corelog::Result<()> {
@@ -24,7 +24,7 @@ mod readme {
 }
 
 #[rustfmt::skip]
-mod once {
+mod exactly_once_example {
     use corelog::{Ack, BatchBuilder, Engine, Message, Position, TopicConfig};
     use corelog::{error::AppendError::Conflict, machine::Runtime};
 
@@ -47,7 +47,7 @@ mod once {
 }
 
 #[rustfmt::skip]
-mod pipelined {
+mod pipelined_appends_example {
     use corelog::{Ack, Engine, Message, TopicConfig, machine::Runtime};
 
     fn main() -> corelog::Result<()> {
@@ -95,7 +95,7 @@ fn every_rust_block_is_compiled() {
 fn the_programs_run_twice() {
     if let Some(dir) = child_dir() {
         std::env::set_current_dir(dir).unwrap();
-        return [readme::MAIN, once::MAIN, pipelined::MAIN].iter().for_each(|main| main().unwrap());
+        return [readme_example::MAIN, exactly_once_example::MAIN, pipelined_appends_example::MAIN].iter().for_each(|main| main().unwrap());
     }
     let dir = fresh_dir("manual");
     fs::create_dir_all(&dir).unwrap();

@@ -10,7 +10,7 @@ use corelog::{Ack, Client, Limits, PartitionId, Poll, TopicConfig};
 use corelog_testkit::wait::until;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-use crate::ledger::{
+use crate::journal_support::{
     Ledger, crash_image, first_partitions, journal_total, journaled_builder, nth_partition, open,
     open_with_partitions,
 };

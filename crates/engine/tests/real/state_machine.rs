@@ -8,7 +8,7 @@ use corelog::replication::{Planned, stamp};
 use corelog::streams::Catalog;
 use corelog::{Ack, Client, Engine, Poll, TopicConfig};
 
-use crate::ledger::*;
+use crate::journal_support::*;
 use crate::support::*;
 
 fn plan_change<T>(client: &Client, change: impl FnOnce(&Catalog) -> T) -> (T, Option<Planned>) {

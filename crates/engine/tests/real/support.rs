@@ -27,7 +27,7 @@ const ORIGIN_TIMESTAMP_US: u64 = 1_700_000_000_000_000;
 /// not exist yet.
 pub(crate) fn fresh_dir(name: &str) -> PathBuf {
     let base = Path::new(env!("CARGO_TARGET_TMPDIR")).join("engine");
-    let dir = corelog_testkit::own_dir::process_dir(&base).join(name);
+    let dir = corelog_testkit::per_process_dir::process_dir(&base).join(name);
     assert!(!dir.exists(), "two tests share the name {name}");
     dir
 }

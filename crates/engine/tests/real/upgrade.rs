@@ -8,7 +8,7 @@ use corelog::format::{HeaderValue, Identifier, OptionsBuilder};
 use corelog::{Ack, Client, PartitionId};
 use corelog_testkit::wait::until;
 
-use crate::ledger::{catalog_version, journaled_builder, open, replayed_batches};
+use crate::journal_support::{catalog_version, journaled_builder, open, replayed_batches};
 use crate::support::{
     P, batch, builder, fresh_dir, partition_dir, poll_all, until_retention_has_run,
 };

@@ -3,12 +3,12 @@
 #[path = "../real/chosen.rs"]
 mod chosen;
 mod file_systems;
-mod frozen;
+mod frozen_file_system;
 mod full_disk;
 mod idle;
 mod mounts;
 mod no_direct_io;
-mod space;
+mod space_reclamation;
 #[expect(dead_code, reason = "shared with the default tier")]
 #[path = "../real/support.rs"]
 mod support;

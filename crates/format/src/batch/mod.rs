@@ -17,7 +17,7 @@ pub(crate) mod newer_format;
 mod slice;
 mod unverified;
 mod verified;
-mod walk;
+mod frame_iteration;
 
 pub use admit::{Admitted, admit, admit_with, build_admitted};
 pub use build_error::BuildError;

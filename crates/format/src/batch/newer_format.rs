@@ -3,7 +3,7 @@
 
 use std::ops::Range;
 
-use super::walk::walk;
+use super::frame_iteration::walk;
 use super::{BATCH_HEADER_LEN, BatchHeader};
 use crate::checksum::BufferedXxh3;
 use crate::{FormatError, FormatErrorKind};

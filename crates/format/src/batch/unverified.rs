@@ -5,7 +5,7 @@ use crate::layout::batch_header;
 use crate::{FormatError, FormatErrorKind};
 
 use super::admit::check_batch_checksum;
-use super::walk::{LocatedFrame, walk};
+use super::frame_iteration::{LocatedFrame, walk};
 use super::{BATCH_HEADER_LEN, Batch, BatchHeader};
 
 /// A batch with a well-formed header and all of its bytes. Its frames and checksums have not been

@@ -5,10 +5,10 @@
 //! data from before a wrap-around, from being mistaken for a header.
 
 mod scan;
-mod tear;
+mod torn_write;
 
 pub use scan::{JournalRecord, JournalScan, scan_journal};
-pub use tear::JournalTear;
+pub use torn_write::JournalTear;
 
 use crate::layout::{Field, journal_group as group, journal_head as at, journal_record as record};
 use crate::slots::{self, SLOT_LEN, Slot, SlotError, SlotRecord};

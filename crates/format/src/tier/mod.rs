@@ -3,20 +3,20 @@
 
 mod catalog;
 mod envelope;
-mod fork;
+mod history_fork;
 mod garbage;
-mod local;
+mod local_records;
 mod manifest;
-mod summary;
-mod walk;
+mod segment_summary;
+mod segment_verifier;
 
 pub use catalog::{CATALOG_KEY, OWNER_FILE, Owner, RemoteCatalog, RemotePartition};
 pub use envelope::ObjectError;
-pub use fork::{Fork, is_kept_manifest_key, kept_manifest_key, parse_restore_key, restore_key};
+pub use history_fork::{Fork, is_kept_manifest_key, kept_manifest_key, parse_restore_key, restore_key};
 pub use garbage::{Garbage, garbage_key};
-pub use local::{ORIGIN_FILE, Origin, READ_ONLY_FILE, SAVED_CATALOG_FILE, SavedCatalog};
+pub use local_records::{ORIGIN_FILE, Origin, READ_ONLY_FILE, SAVED_CATALOG_FILE, SavedCatalog};
 pub use manifest::{
     MANIFEST_COPY_FILE, RemoteManifest, RemoteSegment, generation_of_key, manifest_key,
 };
-pub use summary::Summary;
-pub use walk::{Found, Lost, Walk};
+pub use segment_summary::Summary;
+pub use segment_verifier::{Found, Lost, Walk};

@@ -5,11 +5,11 @@ use corelog_format::{
     Batch, BatchBuilder, FormatError, FormatErrorKind as Kind, Message, UnverifiedBatch, admit,
 };
 
-use super::rows::VectorRow;
-use super::{json, rows};
+use super::vector_file::VectorRow;
+use super::{json, vector_file};
 
 fn batch_rows(valid: bool) -> impl Iterator<Item = VectorRow> {
-    rows::all().into_iter().filter(move |row| row.kind == "batch" && row.value.is_some() == valid)
+    vector_file::all().into_iter().filter(move |row| row.kind == "batch" && row.value.is_some() == valid)
 }
 
 #[test]

@@ -6,7 +6,7 @@ use corelog_format::{
 };
 use serde_json::{Value, json};
 
-use super::rows::hex;
+use super::vector_file::hex;
 
 pub(crate) fn identifier(id: &Identifier<'_>) -> Value {
     match id {

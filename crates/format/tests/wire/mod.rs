@@ -4,7 +4,7 @@
 mod batches;
 mod builders;
 mod codecs;
-mod hostile;
+mod malformed_input;
 mod json;
-mod rows;
+mod vector_file;
 mod vectors;

@@ -3,12 +3,12 @@
 
 use corelog_format::{FormatError, FormatErrorKind as Kind};
 
-use super::{codecs, rows};
+use super::{codecs, vector_file};
 
 #[test]
 fn valid_vectors_decode_to_their_value_and_round_trip() {
     let mut seen = 0;
-    for row in rows::valid_rows() {
+    for row in vector_file::valid_rows() {
         let codec = codecs::for_type(&row.kind);
         let value = (codec.decode)(&row.bytes);
         assert_eq!(value.ok(), row.value, "line {}, {}", row.line, row.kind);
@@ -26,7 +26,7 @@ fn valid_vectors_decode_to_their_value_and_round_trip() {
 #[test]
 fn invalid_vectors_fail_with_the_expected_error() {
     let mut seen = 0;
-    for row in rows::all() {
+    for row in vector_file::all() {
         if row.value.is_some() || row.kind == "batch" {
             continue;
         }

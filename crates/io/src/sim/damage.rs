@@ -5,7 +5,7 @@ use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use super::content::Content;
+use super::file_content::Content;
 use super::disk::SimDisk;
 use super::fault::errno;
 use super::tree::Node;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
 
-use super::versions::SeqNo;
+use super::block_versions::SeqNo;
 
 /// An inode number. It identifies a file, directory or symbolic link independently of its names.
 pub(super) type Ino = u64;

@@ -8,7 +8,7 @@ use std::rc::Rc;
 
 use super::Rng;
 use super::clock::SimClock;
-use super::content::Content;
+use super::file_content::Content;
 use super::executor::Executor;
 use super::fault::errno;
 use super::file::SimFile;

@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::path::Path;
 use std::rc::Rc;
 
-use super::content::InFlightWrite;
+use super::file_content::InFlightWrite;
 use super::dir_entries::Ino;
 use super::disk::SimDisk;
 use super::fault::errno;

@@ -63,16 +63,16 @@
 //! - Fresh buffers hold garbage.
 
 mod clock;
-mod content;
-mod control;
+mod file_content;
+mod disk_controls;
 mod damage;
 mod dir_entries;
 mod disk;
-mod effects;
+mod write_and_sync_completion;
 mod executor;
 mod fault;
 mod file;
-mod image;
+mod crash_image;
 mod power_cut;
 mod rng;
 mod state;
@@ -82,7 +82,7 @@ mod task;
 mod throttle;
 mod trace;
 mod tree;
-mod versions;
+mod block_versions;
 
 use std::future::Future;
 use std::rc::Rc;
@@ -91,7 +91,7 @@ pub use clock::{SimClock, SimSpawn};
 pub use disk::SimDisk;
 pub use fault::{Fault, FaultId, errno};
 pub use file::SimFile;
-pub use image::Image;
+pub use crash_image::Image;
 pub use rng::Rng;
 pub use state::Harm;
 pub use store::{SimStore, StoreFault, StoreOp};

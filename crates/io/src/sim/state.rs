@@ -10,7 +10,7 @@ use super::executor::EventKey;
 use super::fault::{FaultId, Faults, errno};
 use super::trace::{EventIndex, Trace};
 use super::tree::{Node, Tree};
-use super::versions::SeqNo;
+use super::block_versions::SeqNo;
 use crate::{BLOCK, IoOp};
 
 /// The outcome that an operation in flight will have.

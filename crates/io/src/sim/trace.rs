@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 
-use super::versions::SeqNo;
+use super::block_versions::SeqNo;
 use crate::IoOp;
 
 /// The maximum number of events kept. Older events are dropped, but stay in the counters.

@@ -11,11 +11,11 @@ use std::io;
 use std::path::{Component, Path, PathBuf};
 
 use super::Rng;
-use super::content::Content;
+use super::file_content::Content;
 use super::dir_entries::{Entries, EntryUpdate, Ino, PendingEntryChanges};
 use super::fault::errno;
 use super::power_cut::SurvivalPolicy;
-use super::versions::SeqNo;
+use super::block_versions::SeqNo;
 
 pub(super) const ROOT: Ino = 1;
 

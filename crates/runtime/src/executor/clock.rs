@@ -9,7 +9,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use corelog_io::Clock;
 use rustix::time::{ClockId, clock_gettime};
 
-use crate::choice::Runtime;
+use crate::runtime_selection::Runtime;
 
 /// The wall clock counts as having jumped if it gains or loses more than this relative to the time
 /// since boot.

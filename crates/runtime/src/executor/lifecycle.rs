@@ -16,7 +16,7 @@ use super::placement::{self, CpuPlacement};
 use super::ring_executor::RingExecutor;
 use super::spawn::RealSpawn;
 use super::threads::{RuntimeOptions, ShardExit, ShardMain, ShardProperties};
-use crate::choice::Runtime;
+use crate::runtime_selection::Runtime;
 use crate::fs::disk::{RealDisk, ShardIo, ShardPhase};
 use crate::fs::fast_open::FastOpenDir;
 use crate::fs::file_system::FileSystem;
@@ -27,7 +27,7 @@ use crate::fs::volume::Volumes;
 use crate::fs::writer::WriteOptions;
 use crate::glommio::executor::GlommioExecutor;
 use crate::glommio::watchdog::Heartbeat;
-use crate::memory::pages::PoolPages;
+use crate::memory::huge_pages::PoolPages;
 use crate::platform::RealPlatform;
 use crate::start_error::StartError;
 

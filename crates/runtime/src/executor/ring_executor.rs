@@ -7,10 +7,10 @@ use super::affinity;
 use super::lifecycle::{Executor, ShardSetup};
 use super::placement::CpuPlacement;
 use super::spawn::RealSpawn;
-use crate::choice::Runtime;
+use crate::runtime_selection::Runtime;
 use crate::fs::handle::HandleFactory;
 use crate::memory::memlock;
-use crate::memory::pages::{PoolPages, SmallBecause};
+use crate::memory::huge_pages::{PoolPages, SmallBecause};
 use crate::ring;
 use crate::start_error::StartError;
 

@@ -14,7 +14,7 @@ use corelog_io::Spawn;
 use corelog_io::task::{self, Caught, Panic};
 use pin_project_lite::pin_project;
 
-use crate::choice::Runtime;
+use crate::runtime_selection::Runtime;
 use crate::fs::fileops::panic_text;
 
 /// Called with the shard's number and the message when a task has panicked.

@@ -12,7 +12,7 @@ use corelog_io::task::then;
 use pin_project_lite::pin_project;
 
 use super::spawn::catch_panic;
-use crate::choice::Runtime;
+use crate::runtime_selection::Runtime;
 use crate::{glommio, ring};
 
 impl Runtime {
@@ -63,7 +63,7 @@ impl Runtime {
     /// See [`corelog_io::Spawn::turns`].
     pub(crate) fn turns(self) -> u64 {
         match self {
-            Runtime::Glommio => glommio::counts::counts().iterations,
+            Runtime::Glommio => glommio::executor_stats::counts().iterations,
             Runtime::Ring | Runtime::Epoll => ring::turns(),
         }
     }

@@ -17,15 +17,15 @@ use super::lifecycle::{self, ShardSetup, StartupResult};
 use super::placement::{self, CpuPlacement, Pinning};
 use super::spawn::PanicHook;
 use super::uring;
-use crate::choice::Runtime;
-use crate::fs::direct::{self, DirectIo, DirectIoProbe, ProbeFallback};
+use crate::runtime_selection::Runtime;
+use crate::fs::direct_io_probe::{self, DirectIo, DirectIoProbe, ProbeFallback};
 use crate::fs::disk::MemoryLimits;
 use crate::fs::fast_open::FastOpenDir;
 use crate::fs::file_threads::FileThreads;
 use crate::fs::fileops::panic_text;
 use crate::fs::sync_method::SyncMethod;
 use crate::glommio::watchdog::Watchdog;
-use crate::memory::pages::PoolPages;
+use crate::memory::huge_pages::PoolPages;
 use crate::observer::IoObserver;
 use crate::platform::RealPlatform;
 use crate::polling::Polling;
@@ -143,7 +143,7 @@ impl ShardThreads {
     /// Starts the shards and the file threads. `main` runs only if all of them could start.
     pub fn start(options: RuntimeOptions, main: ShardMain) -> Result<ShardThreads, StartError> {
         uring::check(options.runtime)?;
-        let probed = direct::probe(&options.data_dir, options.direct_io, options.probe_fallback)?;
+        let probed = direct_io_probe::probe(&options.data_dir, options.direct_io, options.probe_fallback)?;
         Self::start_with(options, main, probed)
     }
 

@@ -7,7 +7,7 @@ use std::io;
 use io_uring::{IoUring, Probe, opcode};
 use rustix::process::{Resource, getrlimit};
 
-use crate::choice::Runtime;
+use crate::runtime_selection::Runtime;
 
 /// The minimum RLIMIT_MEMLOCK that glommio requires at startup, regardless of how much memory it
 /// then locks.

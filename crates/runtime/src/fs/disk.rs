@@ -17,10 +17,10 @@ use super::file::RealFile;
 use super::file_system::FileSystem;
 use super::fileops;
 use super::handle::HandleFactory;
-use super::identity;
+use super::file_identity;
 use super::inflight::{InFlightCounter, InFlightGuard};
 use super::volume::Volumes;
-use crate::choice::Runtime;
+use crate::runtime_selection::Runtime;
 use crate::memory::budget::{Budget, Charge};
 use crate::memory::buffer::{BufferCache, RealBuf, RealBytes};
 use crate::memory::lease::Leases;
@@ -285,7 +285,7 @@ impl Disk for RealDisk {
                 fast_open_dir.and_then(|fast_open_dir| fast_open_dir.open(path, flags))
             {
                 return opened
-                    .map(|opened| (identity::file_id(&opened.0, open_options), opened, None));
+                    .map(|opened| (file_identity::file_id(&opened.0, open_options), opened, None));
             }
             let (primary_device, ops) = (volumes.primary_device, volumes.primary.file_ops.clone());
             let open = move |path: &Path| {
@@ -294,7 +294,7 @@ impl Disk for RealDisk {
                     rustix::fs::fstat(&opened.0).map_or(primary_device, |stat| stat.st_dev);
                 let other = (device != primary_device)
                     .then(|| (FileSystem::of(&opened.0), ops.for_device(device)));
-                Ok((identity::file_id(&opened.0, open_options), opened, other))
+                Ok((file_identity::file_id(&opened.0, open_options), opened, other))
             };
             volumes.file_ops_for(path).run_or_refuse(IoOp::Open, path, open).await
         };
@@ -324,7 +324,7 @@ impl Disk for RealDisk {
     async fn look_up(&self, paths: Vec<PathBuf>) -> Vec<Lookup> {
         let Some(first) = paths.first() else { return Vec::new() };
         let (ops, count) = (self.io.volumes.file_ops_for(first), paths.len());
-        let found = ops.run(move || paths.iter().map(|path| identity::look_up(path)).collect());
+        let found = ops.run(move || paths.iter().map(|path| file_identity::look_up(path)).collect());
         found.await.unwrap_or_else(|_| vec![Lookup::Unknown; count])
     }
 

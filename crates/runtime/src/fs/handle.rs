@@ -8,7 +8,7 @@ use glommio::io::{DmaBuffer, DmaFile};
 
 use crate::glommio::error::os_error;
 use crate::glommio::fd;
-use crate::memory::boxes::NativeBuffer;
+use crate::memory::buffer_boxes::NativeBuffer;
 use crate::memory::buffer::{ReadData, RealBytes, RuntimeBuffer};
 use crate::ring;
 

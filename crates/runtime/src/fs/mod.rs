@@ -17,7 +17,7 @@
 //! | `fast_open` | opens and closes files on the shard when that cannot block |
 //! | `direct_io_probe`, `page_cache` | the O_DIRECT probe at startup |
 
-pub(super) mod direct;
+pub(super) mod direct_io_probe;
 pub(super) mod disk;
 pub(super) mod fast_open;
 pub(super) mod fd;
@@ -26,12 +26,12 @@ pub(super) mod file_system;
 pub(super) mod file_threads;
 pub(super) mod fileops;
 pub(super) mod handle;
-mod identity;
+mod file_identity;
 pub(super) mod inflight;
 mod page_cache;
-mod shared_sync;
+mod sync_coalescer;
 pub(super) mod sync_method;
 mod synced_blocks;
-pub(super) mod transfer;
+pub(super) mod short_io;
 pub(super) mod volume;
 pub(super) mod writer;

@@ -8,7 +8,7 @@ use std::cell::RefCell;
 use corelog_io::BLOCK;
 use glommio::io::DmaBuffer;
 
-use crate::memory::pages::{self, PoolPages};
+use crate::memory::huge_pages::{self, PoolPages};
 
 thread_local! {
     /// The address of glommio's pool, and which of its blocks are initialised.
@@ -35,7 +35,7 @@ pub(super) fn locate_pool(len: usize, huge: bool, prefault: bool) -> (PoolGuard,
     let (start, usable) = (parts[0].as_mut_ptr(), sizes.clone().sum::<usize>());
     // SAFETY: the buffers in `parts` own the whole range (they are adjacent, as asserted above),
     // and their contents are not needed.
-    let pages = unsafe { pages::request_huge_pages(start, usable, huge) };
+    let pages = unsafe { huge_pages::request_huge_pages(start, usable, huge) };
     let smaller = (8..).map(|shift| len >> shift).take_while(|size| *size >= BLOCK);
     let _reserved_tail = smaller.map(glommio::allocate_dma_buffer).collect();
     drop(parts);

@@ -20,7 +20,7 @@ use crate::executor::lifecycle::{Executor, ShardSetup};
 use crate::executor::placement::CpuPlacement;
 use crate::executor::spawn::RealSpawn;
 use crate::fs::handle::HandleFactory;
-use crate::memory::pages::PoolPages;
+use crate::memory::huge_pages::PoolPages;
 use crate::start_error::StartError;
 
 /// How long a task queue may run before the executor processes I/O. glommio's default is 100 ms,

@@ -15,7 +15,7 @@
 //! | `error` | converts glommio's errors to `io::Error` |
 
 pub(super) mod buffers;
-pub(super) mod counts;
+pub(super) mod executor_stats;
 pub(super) mod error;
 pub(super) mod executor;
 pub(super) mod fd;

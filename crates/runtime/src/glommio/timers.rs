@@ -34,7 +34,7 @@ use rustix::time::{
     timerfd_settime,
 };
 
-use super::counts::counts;
+use super::executor_stats::counts;
 use super::fd;
 use super::watchdog::Heartbeat;
 

@@ -8,9 +8,9 @@ use std::rc::Rc;
 use corelog_io::{BLOCK, Buf, align_up};
 use glommio::io::{DmaBuffer, ReadResult};
 
-use super::boxes::{NativeBuffer, SharedBuffer, SpareBoxes};
+use super::buffer_boxes::{NativeBuffer, SharedBuffer, SpareBoxes};
 use super::budget::{Budget, Charge};
-use crate::choice::Runtime;
+use crate::runtime_selection::Runtime;
 use crate::ring;
 
 /// A writable buffer from the executor's registered pool.

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use super::local;
+use super::local_state;
 use super::memory::Memory;
 use super::queues::IoQueues;
 
@@ -18,7 +18,7 @@ impl Buffer {
     /// contain old data. This never fails: if the pool is full, the memory comes from the global
     /// allocator.
     pub(crate) fn alloc(len: usize) -> Buffer {
-        let local = local::current();
+        let local = local_state::current();
         let memory = Memory::new(local.as_ref().map(|local| &local.pool), len);
         if let (Some(index), Some(local)) = (memory.chunk_to_register(), &local)
             && let Some(ring) = local.io_queues.borrow_mut().as_mut().and_then(IoQueues::uring)

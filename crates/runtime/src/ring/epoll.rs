@@ -17,7 +17,7 @@ use rustix::io::Errno;
 use rustix::thread::CpuSet;
 
 use super::io_threads::IoThreads;
-use super::remote::RemoteQueue;
+use super::remote_wake::RemoteQueue;
 use super::request::{Action, Completion, Request, Wait};
 
 /// Up to this many readiness waits are passed to `ppoll` instead of being added to the epoll set.

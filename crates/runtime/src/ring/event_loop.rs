@@ -11,7 +11,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
-use super::local::{self, LocalState};
+use super::local_state::{self, LocalState};
 use super::queues::IoQueues;
 use super::request::{Completion, Wait};
 use super::tasks::{ReadyTask, ignore_panic};
@@ -264,7 +264,7 @@ impl Future for IterationEnd {
     type Output = ();
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
-        let local = local::expect_current();
+        let local = local_state::expect_current();
         let iterations = local.iterations.get();
         if *self.started_in.get_or_insert(iterations) != iterations {
             return Poll::Ready(());
@@ -280,5 +280,5 @@ impl Future for IterationEnd {
 ///
 /// On a thread without an executor.
 pub(crate) fn turns() -> u64 {
-    local::expect_current().iterations.get()
+    local_state::expect_current().iterations.get()
 }

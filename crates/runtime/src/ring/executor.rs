@@ -18,15 +18,15 @@ use rustix::thread::CpuSet;
 
 use super::epoll::Epoll;
 use super::event_loop::DRAIN_TIMEOUT;
-use super::local::{self, LocalState};
+use super::local_state::{self, LocalState};
 use super::memory::BufferPool;
 use super::ops::OpTable;
 use super::queues::IoQueues;
-use super::remote::RemoteQueue;
+use super::remote_wake::RemoteQueue;
 use super::tasks::{LiveTasks, ignore_panic};
 use super::timers::Timers;
 use super::uring::Uring;
-use crate::memory::pages::PoolPages;
+use crate::memory::huge_pages::PoolPages;
 use crate::polling::Polling;
 
 /// The settings of an executor.
@@ -77,7 +77,7 @@ pub(crate) struct Executor {
 impl Executor {
     /// Creates the executor for this thread. Fails if the thread already has one.
     pub(crate) fn new(options: Options) -> io::Result<Executor> {
-        if local::current().is_some() {
+        if local_state::current().is_some() {
             return Err(io::Error::other("this thread already has a ring executor"));
         }
         let event = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?;
@@ -107,7 +107,7 @@ impl Executor {
             iteration_waiters: RefCell::new(Vec::new()),
             is_closing: Cell::new(false),
         });
-        local::replace(Some(Rc::clone(&local)));
+        local_state::replace(Some(Rc::clone(&local)));
         Ok(Executor { local, polling: options.polling, registration, _not_send: PhantomData })
     }
 
@@ -190,7 +190,7 @@ impl Drop for Executor {
         ignore_panic(|| ended = local.finish_io());
         // These wakers belong to tasks that have been dropped.
         drop(mem::take(&mut *local.iteration_waiters.borrow_mut()));
-        local::replace(None);
+        local_state::replace(None);
         if ended && dropped {
             let queues = local.io_queues.borrow_mut().take();
             drop(queues);

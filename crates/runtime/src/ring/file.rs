@@ -6,7 +6,7 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, IntoRawFd, OwnedFd};
 use std::rc::Rc;
 
 use super::buffer::Buffer;
-use super::local::{self, LocalState};
+use super::local_state::{self, LocalState};
 use super::ops::{Op, OpResources};
 use super::queues::IoQueues;
 use super::request::{Action, Request, Transfer, Wait, capped_len};
@@ -32,7 +32,7 @@ pub(super) struct FileInner {
 impl File {
     /// Wraps `fd`, which is on `device`, for I/O through this thread's executor.
     pub(crate) fn on_device(fd: OwnedFd, device: u64) -> io::Result<File> {
-        let local = local::current().ok_or_else(|| io::Error::other("the shard has ended"))?;
+        let local = local_state::current().ok_or_else(|| io::Error::other("the shard has ended"))?;
         Ok(File { inner: Rc::new(FileInner { fd: Some(fd), device, local }) })
     }
 

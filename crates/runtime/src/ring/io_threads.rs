@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use rustix::thread::CpuSet;
 
-use super::remote::RemoteQueue;
+use super::remote_wake::RemoteQueue;
 use super::request::{Completion, Request};
 
 /// The maximum number of threads in a pool, which is also its queue depth at the device. Threads

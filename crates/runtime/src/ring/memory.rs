@@ -16,7 +16,7 @@ use rustix::mm::{MapFlags, ProtFlags, mmap_anonymous, munmap};
 use super::buddy::{BuddyAllocator, ORDER_MAX};
 use super::uring::Uring;
 use crate::memory::huge_alloc::huge_page_bytes;
-use crate::memory::pages::{self, PoolPages};
+use crate::memory::huge_pages::{self, PoolPages};
 
 /// The smallest unit of registration. It is large enough for the buffers of ordinary reads and
 /// writes.
@@ -65,7 +65,7 @@ impl BufferPool {
         let start = unsafe { map.add(map.align_offset(align)) };
         let allocator = RefCell::new(BuddyAllocator::new(blocks));
         // SAFETY: the range is within our own mapping, and no part of it has been allocated yet.
-        let pages = unsafe { pages::request_huge_pages(start, len, huge) };
+        let pages = unsafe { huge_pages::request_huge_pages(start, len, huge) };
         let chunk_shift = len.div_ceil(CHUNKS_MAX).max(CHUNK_MIN).next_power_of_two().ilog2();
         let chunks = RefCell::default();
         Ok(Rc::new(BufferPool { map, map_len, start, len, allocator, chunk_shift, chunks, pages }))

@@ -13,7 +13,7 @@ use std::task::{Context, Poll, Waker};
 
 use super::buffer::Buffer;
 use super::file::FileInner;
-use super::local::LocalState;
+use super::local_state::LocalState;
 use super::queues::IoQueues;
 use super::request::{Completion, Request};
 use super::tasks::ignore_panic;

@@ -7,7 +7,7 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use std::rc::Rc;
 
 use super::file::File;
-use super::local;
+use super::local_state;
 use super::ops::{OpResources, ReadinessWait};
 
 /// Returns a future that completes when `fd` has data, end-of-file or an error to read, or at once
@@ -18,7 +18,7 @@ use super::ops::{OpResources, ReadinessWait};
 /// The process is out of descriptors, or this thread has no executor.
 pub(crate) fn readable(fd: BorrowedFd<'_>) -> io::Result<impl Future<Output = ()> + 'static> {
     let ended = || io::Error::other("the shard has ended");
-    let local = local::current().ok_or_else(ended)?;
+    let local = local_state::current().ok_or_else(ended)?;
     let file = File::on_device(fd.try_clone_to_owned()?, 0)?;
     let number = file.as_fd().as_raw_fd();
     let resources = OpResources { buffer: None, bytes: None, file: Rc::clone(file.inner()) };

@@ -18,8 +18,8 @@ use std::task::{Context, Poll, Waker};
 
 use async_task::{Builder, Runnable};
 
-use super::local::{self, LocalState};
-use super::remote::{RemoteQueue, StackLink};
+use super::local_state::{self, LocalState};
+use super::remote_wake::{RemoteQueue, StackLink};
 
 /// A task that is ready to run.
 pub(super) type ReadyTask = Runnable<StackLink>;
@@ -107,7 +107,7 @@ impl<F> Drop for PanicSafeTask<F> {
 ///
 /// On a thread without an executor.
 pub(crate) fn spawn(task: impl Future<Output = ()> + 'static) {
-    let local = local::expect_current();
+    let local = local_state::expect_current();
     if local.is_closing.get() {
         // A task's destructor is spawning during shutdown, so drop the new task at once.
         return ignore_panic(|| drop(task));
@@ -145,7 +145,7 @@ pub(crate) fn with_remote_priority(wakes: impl FnOnce()) {
 /// Puts a woken task into a run queue if this is its executor's thread, and sends it to that thread
 /// otherwise.
 fn schedule(remote: &Arc<RemoteQueue>, ready: ReadyTask) {
-    let elsewhere = match local::current() {
+    let elsewhere = match local_state::current() {
         Some(local) if Arc::ptr_eq(&local.remote, remote) => {
             let queue =
                 if HAS_REMOTE_PRIORITY.get() { &local.remote_run_queue } else { &local.run_queue };

@@ -9,7 +9,7 @@ use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
-use super::local;
+use super::local_state;
 
 /// The pending sleeps of one executor.
 #[derive(Default)]
@@ -66,7 +66,7 @@ impl Future for Sleep {
         let now = Instant::now();
         let duration = self.duration;
         let entry = self.entry.get_or_insert_with(|| {
-            let timers = Rc::clone(&local::expect_current().timers);
+            let timers = Rc::clone(&local_state::expect_current().timers);
             let number = timers.next_sequence.replace(timers.next_sequence.get() + 1);
             TimerEntry { key: now.checked_add(duration).map(|at| (at, number)), timers }
         });

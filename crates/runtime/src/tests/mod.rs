@@ -1,11 +1,11 @@
 //! Tests of the runtimes on real files under the target directory, with O_DIRECT and without mocks.
 
-mod contract;
-mod dropped;
+mod platform_contract;
+mod dropped_futures;
 mod files;
-mod foreign;
+mod foreign_thread_wakes;
 mod handles;
-mod readable;
+mod readiness_waits;
 mod shutdown;
 mod start;
 mod timers;
@@ -20,11 +20,11 @@ use std::task::Context;
 use std::time::Duration;
 
 use corelog_io::{BLOCK, Buf, Disk, IoOp, Platform};
-use corelog_testkit::own_dir;
+use corelog_testkit::per_process_dir;
 
-use super::choice::Runtime;
+use super::runtime_selection::Runtime;
 use super::executor::threads::{RuntimeOptions, ShardExit, ShardMain, ShardThreads};
-use super::fs::direct::{self, DirectIo};
+use super::fs::direct_io_probe::{self, DirectIo};
 use super::fs::disk::{MemoryLimits, RealDisk};
 use super::memory::buffer::RealBytes;
 use super::platform::RealPlatform;
@@ -52,7 +52,7 @@ fn for_each_runtime(test: impl Fn(Runtime) + Sync) {
 /// Creates an empty directory for one test, on the file system of the target directory.
 fn fresh_dir(runtime: Runtime, name: &str) -> PathBuf {
     let base = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target/tmp/runtime");
-    let dir = own_dir::process_dir(&base).join(format!("{name}.{runtime}"));
+    let dir = per_process_dir::process_dir(&base).join(format!("{name}.{runtime}"));
     std::fs::create_dir(&dir).expect("no other test has this name");
     dir.canonicalize().expect("it was just made")
 }

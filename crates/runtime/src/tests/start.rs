@@ -2,8 +2,8 @@
 
 use super::*;
 use crate::executor::placement::CpuPlacement;
-use crate::fs::direct::DirectIoError;
-use crate::memory::pages::{PoolPages, SmallBecause};
+use crate::fs::direct_io_probe::DirectIoError;
+use crate::memory::huge_pages::{PoolPages, SmallBecause};
 use crate::start_error::StartError;
 
 fn empty_main() -> ShardMain {

@@ -9,7 +9,7 @@ use corelog_io::{Clock, Spawn};
 use corelog_testkit::wait::until;
 
 use super::*;
-use crate::glommio::counts::counts;
+use crate::glommio::executor_stats::counts;
 
 #[test]
 fn sleeps_complete_in_deadline_order_and_never_early() {

@@ -6,6 +6,6 @@
 
 pub(crate) mod client;
 pub(crate) mod context;
-mod log;
+mod log_admin;
 pub(crate) mod producer;
 mod send;

@@ -4,8 +4,8 @@
 //! kind of request or background work. This layer uses `transport` and does not know `api`.
 
 mod busy_poll;
-mod deferred;
-mod epoch;
+mod deferred_open;
+mod deletion_epoch;
 mod file_checks;
 mod journal;
 mod lifecycle;
@@ -18,4 +18,4 @@ mod retention;
 pub(crate) mod shard;
 mod stats;
 mod tasks;
-mod usage;
+mod storage_usage;

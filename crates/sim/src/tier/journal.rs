@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use corelog_format::journal_file_name;
 use corelog_io::sim::Event;
 
-use super::ledger::NodeLedger;
+use super::expected_state::NodeLedger;
 use crate::journal_tier_setup::BacklogState;
 
 pub(super) fn path(ledger: &NodeLedger) -> PathBuf {

@@ -13,7 +13,7 @@
 
 mod damage;
 mod journal;
-mod ledger;
+mod expected_state;
 mod node;
 mod world;
 

@@ -17,7 +17,7 @@ use corelog_storage::{
     SharedLimits, TierStats,
 };
 
-use super::ledger::NodeLedger;
+use super::expected_state::NodeLedger;
 use super::world::{INCARNATION, World};
 use super::{CheckResult, journal};
 use crate::params::one_of;

@@ -18,7 +18,7 @@ use corelog_storage::{Snapshot, TierConfig, TierError, claim_partition, take_ove
 use super::CheckResult;
 use super::damage::InjectedDamage;
 use super::journal::backlog_after;
-use super::ledger::NodeLedger;
+use super::expected_state::NodeLedger;
 use crate::history::History;
 use crate::journal_tier_setup::BacklogState;
 use crate::params::one_of;

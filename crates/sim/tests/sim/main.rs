@@ -8,4 +8,4 @@ mod replica;
 mod seeds;
 mod simulated_day;
 mod tier;
-mod verdicts;
+mod verify_and_repair;

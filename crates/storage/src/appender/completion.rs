@@ -10,7 +10,7 @@ use super::Appender;
 use super::prealloc::Preallocation;
 use super::states::{RollEvent, RollState};
 use super::tail::Tail;
-use super::waiting::{PendingRequest, ReadyResponse};
+use super::requests::{PendingRequest, ReadyResponse};
 use crate::batch::Ack;
 use crate::error::{AppendError, Fault};
 

@@ -8,7 +8,7 @@ use corelog_format::{BATCH_HEADER_LEN, BatchHeader};
 use corelog_io::Disk;
 
 use super::states::JournalMode;
-use super::waiting::{PendingRequest, Waiter};
+use super::requests::{PendingRequest, Waiter};
 use super::{Appender, CurrentBatch, StepContext, StepResult};
 use crate::batch::Ack;
 use crate::error::AppendError;

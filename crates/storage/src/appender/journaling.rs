@@ -12,7 +12,7 @@ use corelog_io::Disk;
 use super::Appender;
 use super::routing::TrafficStats;
 use super::states::JournalMode;
-use super::waiting::WaitQueues;
+use super::requests::WaitQueues;
 use crate::batch::Ack;
 use crate::error::AppendError;
 use crate::journal::JournalProgress;

@@ -10,7 +10,7 @@ use corelog_format::JOURNAL_BATCH_BYTES;
 use corelog_io::Disk;
 
 use super::states::JournalMode;
-use super::waiting::{PendingRequest, ReadyResponse, Waiter};
+use super::requests::{PendingRequest, ReadyResponse, Waiter};
 use super::{Action, Appender, StepContext, StepResult};
 use crate::batch::{Ack, AdmittedBatch, Appended};
 use crate::canary::{self, Canary};

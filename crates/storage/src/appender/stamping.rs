@@ -4,7 +4,7 @@ use corelog_format::{BATCH_HEADER_LEN, BatchHeader, IndexEntry, Mark};
 use corelog_io::{BLOCK, Disk, align_down};
 
 use super::states::{RollEvent, RollState};
-use super::waiting::{PendingRequest, Waiter};
+use super::requests::{PendingRequest, Waiter};
 use super::{Action, Appender, CurrentBatch, StepContext, StepResult};
 use crate::batch::{Ack, Appended};
 use crate::error::AppendError;

@@ -6,7 +6,7 @@ use corelog_io::Disk;
 
 use super::Appender;
 use super::states::{JournalMode, RollState};
-use super::waiting::Waiter;
+use super::requests::Waiter;
 use crate::batch::Ack;
 use crate::error::AppendError;
 use crate::signal::Promise;

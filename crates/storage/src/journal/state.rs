@@ -21,7 +21,7 @@ use corelog_io::IoError;
 
 use super::arena::Arena;
 use super::cost::RARE_BATCH_GAP_US;
-use super::overlap::OverlapEstimator;
+use super::write_overlap::OverlapEstimator;
 use super::pins::Pins;
 use super::ring::{FlushUrgency, JournalWaiter, RecordGroup, Ring};
 use super::{

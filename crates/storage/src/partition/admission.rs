@@ -5,7 +5,7 @@ use std::rc::Rc;
 use corelog_io::Platform;
 
 use super::Inner;
-use crate::appender::waiting::PendingRequest;
+use crate::appender::requests::PendingRequest;
 use crate::batch::Answer;
 use crate::condition::{Condition, Operation, Verdict};
 use crate::error::{AppendError, LogError};

@@ -15,7 +15,7 @@ use crate::dir::manifest::empty_segment_mark;
 use crate::error::{AppendError, OpenError};
 use crate::journal::backlog::BacklogEntry;
 use crate::journal::{Journal, JournaledOffsets};
-use crate::recover::plan::change::ClosedLogChange;
+use crate::recover::plan::closed_log_change::ClosedLogChange;
 use crate::recover::plan::replay::{ReplayPlan, ReplayRun};
 use crate::recover::{OpenDamage, OpenReport, apply_change, quarantine_batches};
 use crate::resources::Shared;

@@ -16,7 +16,7 @@ use crate::error::TrimError;
 use crate::notice::Notice;
 use crate::policy::{Policy, RetentionHold};
 use crate::read::max_foreign_timestamp;
-use crate::tier::permit::{DeletionDenial, DeletionReason};
+use crate::tier::deletion_permit::{DeletionDenial, DeletionReason};
 
 /// The maximum number of segments that one retention pass deletes. The next pass continues with the
 /// rest.

@@ -29,7 +29,7 @@ use crate::dir::manifest::ManifestBounds;
 use crate::error::{AppendError, TrimError};
 use crate::notice::Notice;
 use crate::signal::Promise;
-use crate::tier::permit::{DeletionDenial, DeletionReason};
+use crate::tier::deletion_permit::{DeletionDenial, DeletionReason};
 
 /// The result of deleting a log's oldest segments.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -15,7 +15,7 @@ use crate::batch::{Ack, Answer};
 use crate::dir::PartitionDir;
 use crate::dir::manifest::empty_segment_mark;
 use crate::error::{LogError, OpenError};
-use crate::recover::plan::change::ClosedLogChange;
+use crate::recover::plan::closed_log_change::ClosedLogChange;
 use crate::recover::{self, OpenReport};
 use crate::resources::scheduler::IoClass;
 use crate::segment::audit::offsets_of;

@@ -11,10 +11,10 @@ use corelog_io::{IoError, Platform, Spawn};
 
 use super::damage::premature_end_error;
 use super::plan::ReadDemand;
-use super::source::{ReadPosition, SegmentSource};
+use super::segment_source::{ReadPosition, SegmentSource};
 use crate::resources::BytesOf;
-use crate::resources::window::Window;
-use crate::resources::windows::WindowStage;
+use crate::resources::read_window::Window;
+use crate::resources::window_cache::WindowStage;
 use crate::segment::scanner::{ReadFault, expect_at, truncation_error};
 
 /// The amount of verification between two yields to other tasks, in bytes: about 100 us. Each

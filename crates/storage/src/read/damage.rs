@@ -9,7 +9,7 @@ use corelog_io::{BLOCK, IoError, Platform, align_down};
 
 use super::cursor::Cursor;
 use super::plan::ReadDemand;
-use super::source::ReadPosition;
+use super::segment_source::ReadPosition;
 use crate::error::{MISSING_SEGMENT_FIELD, PollError, SEGMENT_ENDED_EARLY, newer_format_error};
 use crate::segment::audit::{READ_BYTES, UNREADABLE_FILL};
 use crate::segment::scanner::{Damage, ReadFault};

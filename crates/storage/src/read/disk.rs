@@ -8,12 +8,12 @@ use super::BatchSlicer;
 use super::LogView;
 use super::cursor::{Cursor, CursorBatch};
 use super::damage::{self, ended_early_error};
-use super::hints::ReaderHint;
+use super::reader_hints::ReaderHint;
 use super::plan::ReadDemand;
 use super::select::{BatchDecision, Selection};
-use super::source::{ReadPosition, SegmentSource};
+use super::segment_source::{ReadPosition, SegmentSource};
 use crate::error::PollError;
-use crate::resources::windows::IDLE_TICKS;
+use crate::resources::window_cache::IDLE_TICKS;
 use crate::resources::{BytesOf, HeldBuffers};
 
 /// The minimum and maximum number of bytes to verify in advance for a reader's next poll. Fewer are

@@ -5,17 +5,17 @@ mod backlog;
 mod cursor;
 mod damage;
 mod disk;
-mod fetched;
-mod foreign;
-mod gaps;
-mod hints;
+mod other_copies;
+mod foreign_timestamps;
+mod accepted_losses;
+mod reader_hints;
 mod memory;
 mod plan;
 mod remote;
 mod select;
-mod slices;
-mod source;
-mod time;
+mod batch_slicer;
+mod segment_source;
+mod time_lookup;
 mod view;
 
 use std::ops::Range;
@@ -26,12 +26,12 @@ use bytes::Bytes;
 use corelog_format::BATCH_HEADER_LEN;
 use corelog_io::{Platform, SharedBytes};
 
-pub(crate) use fetched::{poll_fetched, read_published};
-pub(crate) use foreign::{ForeignTimestamps, max_foreign_timestamp};
-pub(crate) use gaps::Gaps;
-pub(crate) use hints::ReaderHints;
+pub(crate) use other_copies::{poll_fetched, read_published};
+pub(crate) use foreign_timestamps::{ForeignTimestamps, max_foreign_timestamp};
+pub(crate) use accepted_losses::Gaps;
+pub(crate) use reader_hints::ReaderHints;
 pub(crate) use remote::published_offset_at_time;
-pub(crate) use slices::BatchSlicer;
+pub(crate) use batch_slicer::BatchSlicer;
 pub(crate) use view::{LogEnd, LogExtent, LogView, ReaderKind};
 
 use crate::consumer_key::ConsumerKey;
@@ -308,9 +308,9 @@ async fn local_offset_at_time<P: Platform>(
             true => Err(damage::hole_error(start, first)),
             false => Ok(found),
         };
-    let damaged_ends = match time::find_in_foreign_batches(view, time, start).await? {
-        time::ForeignLookup::Found(offset) => return fail_if_hole_precedes(offset),
-        time::ForeignLookup::NotFound(damaged_ends) => damaged_ends,
+    let damaged_ends = match time_lookup::find_in_foreign_batches(view, time, start).await? {
+        time_lookup::ForeignLookup::Found(offset) => return fail_if_hole_precedes(offset),
+        time_lookup::ForeignLookup::NotFound(damaged_ends) => damaged_ends,
     };
     let ours = start.max(view.foreign.end());
     let found = own_offset_at_time(view, time, ours, end).await?;
@@ -319,7 +319,7 @@ async fn local_offset_at_time<P: Platform>(
     // that this server timestamped, or no batch at all.
     let damaged_ends = if found <= ours || found >= end { &damaged_ends[..] } else { &[] };
     fail_if_hole_precedes(
-        time::find_in_segments(view, damaged_ends, time)
+        time_lookup::find_in_segments(view, damaged_ends, time)
             .await?
             .map_or(found, |hidden| hidden.max(start)),
     )
@@ -348,7 +348,7 @@ async fn own_offset_at_time<P: Platform>(
             return Ok(offset.max(start));
         }
         let written = view.end.extent().written.next_offset;
-        if let Some(offset) = time::find_in_own_batches(view, time, start).await? {
+        if let Some(offset) = time_lookup::find_in_own_batches(view, time, start).await? {
             return Ok(offset);
         }
         // The batch is not in the data that was written when the search began. So it is in memory,

@@ -17,7 +17,7 @@ use corelog_io::{BLOCK, align_down, align_up};
 
 use super::From;
 use crate::config::SharedLimits;
-use crate::resources::window::WindowBounds;
+use crate::resources::read_window::WindowBounds;
 use crate::segment::index::SparseIndex;
 
 /// The minimum size of a read window, unless less data remains.

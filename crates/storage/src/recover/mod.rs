@@ -10,13 +10,13 @@
 //! then walks the log's tail, saves evidence of any damage, changes the files, and finally moves
 //! the durable mark. After a crash at any step, the next recovery arrives at the same log.
 
-mod bypassed;
+mod journal_bypass;
 mod execute;
 pub(crate) mod plan;
 mod report;
 mod step;
 mod survey;
-mod table;
+mod decision_table;
 
 pub use report::{OpenDamage, OpenReport};
 pub(crate) use survey::DirRecords;
@@ -29,12 +29,12 @@ use corelog_format::{JournalTear, Mark};
 use corelog_io::{Clock, IoError, IoOp, Platform};
 
 use self::execute::Executor;
-use self::plan::change::ClosedLogChange;
+use self::plan::closed_log_change::ClosedLogChange;
 use self::plan::{DiskSpace, RecoveryContext};
 use self::step::Step;
 use self::survey::DirSurvey;
 use self::survey::walk::{self, TailWalk};
-use self::table::RecoveryAction;
+use self::decision_table::RecoveryAction;
 use crate::config::{LogConfig, Place};
 use crate::dir::manifest::{MANIFEST_FILE, ManifestState};
 use crate::dir::{DirReader, PartitionDir};
@@ -171,12 +171,12 @@ async fn run_round<P: Platform>(
     }
     let mut continued = TailWalk::default();
     let (steps, outcome) = if survey.is_new {
-        plan::end::plan_creation(&survey, executor.report)
+        plan::tail::plan_creation(&survey, executor.report)
     } else {
         let (walked, file) = walk::walk_tail(dir, context, &survey).await?;
         executor.active_segment = file.map(|file| (walked.end.segment, file));
         executor.report.bytes_read += walked.bytes_read;
-        if let Some(steps) = plan::end::plan_restore_from_journal(context, &walked) {
+        if let Some(steps) = plan::tail::plan_restore_from_journal(context, &walked) {
             if is_read_only {
                 return Err(needs_write().into());
             }
@@ -184,7 +184,7 @@ async fn run_round<P: Platform>(
             context.progress.restored_at = Some(walked.end.next_offset);
             return Ok(None);
         }
-        let planned = plan::end::plan_tail_recovery(context, &survey, &walked, executor.report)?;
+        let planned = plan::tail::plan_tail_recovery(context, &survey, &walked, executor.report)?;
         if walked.rule().action != RecoveryAction::NewSegment {
             continued = walked;
         }
@@ -202,7 +202,7 @@ async fn run_round<P: Platform>(
     if context.space == DiskSpace::Available
         && executor.commit_error.is_none()
         && let Some(steps) =
-            plan::change::follow_up_steps(context, &survey, &outcome, executor.report)
+            plan::closed_log_change::follow_up_steps(context, &survey, &outcome, executor.report)
     {
         return executor.run(steps).await.map(|()| None);
     }

@@ -12,10 +12,10 @@ use std::rc::{Rc, Weak};
 
 use corelog_io::SharedBytes;
 
-use super::readers::ReaderCount;
+use super::reader_count::ReaderCount;
 use super::tail_cache::{ChunkUsage, TailCache};
-use super::window::Window;
-use super::windows::{IDLE_TICKS, WindowCache, WindowStage};
+use super::read_window::Window;
+use super::window_cache::{IDLE_TICKS, WindowCache, WindowStage};
 
 pub(super) struct BufferCache<S> {
     limit: usize,
@@ -137,7 +137,7 @@ impl<S: SharedBytes> BufferCache<S> {
 mod tests {
     use super::*;
     use crate::resources::tail_cache::Chunk;
-    use crate::resources::window::WindowBounds;
+    use crate::resources::read_window::WindowBounds;
 
     type TestCache = BufferCache<Rc<[u8]>>;
 

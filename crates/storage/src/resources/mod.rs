@@ -4,13 +4,13 @@
 mod cache;
 mod lru;
 pub(crate) mod open_files;
-mod readers;
+mod reader_count;
 mod remote;
-mod repairs;
+mod repair_limits;
 pub(crate) mod scheduler;
 pub(crate) mod tail_cache;
-pub(crate) mod window;
-pub(crate) mod windows;
+pub(crate) mod read_window;
+pub(crate) mod window_cache;
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, HashMap, VecDeque};
@@ -23,8 +23,8 @@ use corelog_io::{BLOCK, Clock, Disk, File, IoError, IoOp, Open, Platform, Spawn,
 use self::open_files::ActiveFiles;
 use self::scheduler::{Devices, IoClass, IoTicket, Scheduler, Transfer};
 use self::tail_cache::TailCache;
-use self::window::Window;
-use self::windows::WindowStage;
+use self::read_window::Window;
+use self::window_cache::WindowStage;
 use crate::config::{LogConfig, Place, SharedLimits};
 use crate::coordinator::{Coordinator, CoordinatorSlot};
 use crate::notice::{Notice, Observer};
@@ -76,7 +76,7 @@ struct SharedInner<P: Platform> {
     last_instance_id: Cell<u64>,
     /// The task that rebuilds an index holds a clone, so that only one rebuild runs at a time.
     reindex_token: Rc<()>,
-    repairs: repairs::RepairLimits,
+    repairs: repair_limits::RepairLimits,
     devices: Devices,
     schedulers: RefCell<BTreeMap<u64, Rc<Scheduler<P>>>>,
     /// One block reserved for writes that must make progress, because readers may hold all other
@@ -124,7 +124,7 @@ impl<P: Platform> Shared<P> {
             open_instances: RefCell::default(),
             last_instance_id: Cell::new(0),
             reindex_token: Rc::default(),
-            repairs: repairs::RepairLimits::default(),
+            repairs: repair_limits::RepairLimits::default(),
             devices,
             schedulers: RefCell::new([(0, Rc::clone(&scheduler))].into()),
             spare_block: RefCell::default(),

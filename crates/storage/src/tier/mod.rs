@@ -17,22 +17,22 @@
 
 pub(crate) mod cache;
 pub(crate) mod fetch;
-pub(crate) mod merge;
+pub(crate) mod manifest_merge;
 mod owner;
-pub(crate) mod permit;
+pub(crate) mod deletion_permit;
 pub(crate) mod read_back;
 pub(crate) mod remote;
-pub(crate) mod salvage;
+pub(crate) mod manifest_rebuild;
 pub(crate) mod schedule;
-mod space;
+mod disk_pressure;
 mod takeover;
 pub(crate) mod upload;
 
 pub(crate) use crate::tier_error::TierError;
 pub use owner::{Bucket, Ownership};
 pub(crate) use owner::{BucketRole, CONCURRENT_DELETES};
-pub use permit::Restrictions;
-pub use salvage::recorded_gaps;
+pub use deletion_permit::Restrictions;
+pub use manifest_rebuild::recorded_gaps;
 pub use takeover::{claim_partition, probe_store, take_over};
 
 use std::cell::{Cell, RefCell};

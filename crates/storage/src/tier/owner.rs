@@ -18,8 +18,8 @@ use corelog_io::store::{ObjectStore, StoreError, StoreErrorKind, Version, found}
 use corelog_io::task::join_all;
 
 use super::TierError;
-use super::permit::{DeletionContext, DeletionPermit, DeletionReason, Restrictions};
-use super::space::DiskPressure;
+use super::deletion_permit::{DeletionContext, DeletionPermit, DeletionReason, Restrictions};
+use super::disk_pressure::DiskPressure;
 
 /// The number of a partition's objects that are deleted concurrently.
 pub(crate) const CONCURRENT_DELETES: usize = 16;

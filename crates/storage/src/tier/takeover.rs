@@ -7,7 +7,7 @@ use corelog_io::store::{ObjectStore, StoreErrorKind};
 use super::TierError;
 pub use super::owner::probe_store;
 use super::owner::read_catalog;
-use super::salvage::{FetchedManifest, fetch_manifest};
+use super::manifest_rebuild::{FetchedManifest, fetch_manifest};
 
 /// The maximum number of attempts at a conditional write that conflicts with a running owner's
 /// writes.

@@ -21,7 +21,7 @@ use fuser::{
 
 use rustix::mount::UnmountFlags;
 
-use super::nodes::InodeTable;
+use super::inodes::InodeTable;
 use super::rules::{Action, Delay, Op, Rule, RuleTarget, Rules};
 
 /// How long the kernel may cache names and attributes. Caching is safe because all changes go

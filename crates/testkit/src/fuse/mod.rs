@@ -7,7 +7,7 @@
 //! | `nodes` | inodes for the files of the backing directory |
 
 mod fs;
-mod nodes;
+mod inodes;
 mod rules;
 
 pub use fs::{Disk, Watch};

@@ -1,6 +1,6 @@
 //! Runs the command-line client with the README's commands and with most of its other commands.
 
-mod recipes;
+mod documented_roles;
 
 use std::process::Command;
 

@@ -18,7 +18,7 @@ pub(crate) const HEADER_LEN: usize = 256;
 pub(crate) const FRAME_MAX: usize = 64 << 20;
 
 /// The values of the header's `command` field for the three kinds of frames.
-mod command {
+mod frame_kind {
     pub(super) const REQUEST: u8 = 5;
     pub(super) const REPLY: u8 = 8;
     pub(super) const EVICTION: u8 = 13;

@@ -1,6 +1,6 @@
 //! Encodes the headers of replies and evictions.
 
-use super::{HEADER_LEN, Request, command, position};
+use super::{HEADER_LEN, Request, frame_kind, position};
 
 /// The protocol's reasons for evicting a client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -54,7 +54,7 @@ pub(crate) fn encode_reply_header(
     header[..32].fill(0);
     let len = u32::try_from(HEADER_LEN + body_len).expect("bodies are bounded far below 4 GiB");
     put(&mut header, position::SIZE, &len.to_le_bytes());
-    header[position::COMMAND] = command::REPLY;
+    header[position::COMMAND] = frame_kind::REPLY;
     put(&mut header, position::REPLY_CLIENT, &request.client.to_le_bytes());
     put(&mut header, position::REPLY_OP, &session.to_le_bytes());
     put(&mut header, position::REPLY_COMMIT, &session.to_le_bytes());
@@ -70,7 +70,7 @@ pub(crate) fn encode_reply_header(
 pub(crate) fn encode_eviction(client: u128, why: Eviction) -> [u8; HEADER_LEN] {
     let mut header = [0; HEADER_LEN];
     put(&mut header, position::SIZE, &(HEADER_LEN as u32).to_le_bytes());
-    header[position::COMMAND] = command::EVICTION;
+    header[position::COMMAND] = frame_kind::EVICTION;
     put(&mut header, position::EVICTION_CLIENT, &client.to_le_bytes());
     if let Eviction::UnsupportedVersion { max, min } = why {
         put(&mut header, position::EVICTION_VERSION_MAX, &max.to_le_bytes());

@@ -1,6 +1,6 @@
 //! Decodes and validates a request header.
 
-use super::{FRAME_MAX, HEADER_LEN, command, position};
+use super::{FRAME_MAX, HEADER_LEN, frame_kind, position};
 use crate::wire::operation::{Operation, Query};
 
 /// A decoded request header.
@@ -33,7 +33,7 @@ pub(crate) enum FrameError {
         max: usize,
     },
     /// The frame is not a request.
-    #[error("unexpected command {0}: expected {request} (request)", request = command::REQUEST)]
+    #[error("unexpected command {0}: expected {request} (request)", request = frame_kind::REQUEST)]
     Command(u8),
     /// The operation code is unknown.
     #[error("unknown operation {0}")]
@@ -64,7 +64,7 @@ impl Request {
     /// The header is one that the reference server rejects: see [`FrameError`].
     pub(crate) fn decode(header: &[u8; HEADER_LEN]) -> Result<Request, FrameError> {
         frame_len(header, FRAME_MAX)?;
-        if header[position::COMMAND] != command::REQUEST {
+        if header[position::COMMAND] != frame_kind::REQUEST {
             return Err(FrameError::Command(header[position::COMMAND]));
         }
         let operation = Operation::of(header[position::OPERATION])
@@ -119,7 +119,7 @@ mod tests {
     fn header() -> [u8; HEADER_LEN] {
         let mut header = [0; HEADER_LEN];
         header[position::SIZE..position::SIZE + 4].copy_from_slice(&300_u32.to_le_bytes());
-        header[position::COMMAND] = command::REQUEST;
+        header[position::COMMAND] = frame_kind::REQUEST;
         header[position::CLIENT] = 7;
         header[position::SESSION] = 3;
         header[position::REQUEST] = 2;

@@ -8,7 +8,7 @@ use crate::launch::directory;
 use crate::messages::{
     CONSUMER, PollFrom, create, options_block, parse_poll, poll_body, send, to_partition,
 };
-use crate::running::TestBroker;
+use crate::test_broker::TestBroker;
 
 #[test]
 fn backups_report_or_download_evicted_messages_whether_or_not_the_broker_runs() {

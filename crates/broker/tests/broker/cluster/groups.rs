@@ -4,7 +4,7 @@ use crate::accounts::{SECRET, create_user, grant, set_permissions};
 use crate::client::{Client, PASSWORD, join, name, named_id};
 use crate::messages::{PollFrom, create, parse_poll, poll_body, send, to_partition, topic};
 use crate::nodes::Nodes;
-use crate::nodes::leader::{GROUP, offset_path, store_body};
+use crate::nodes::leader_client::{GROUP, offset_path, store_body};
 
 fn group_path() -> Vec<u8> {
     join([&topic(), &named_id("g")])

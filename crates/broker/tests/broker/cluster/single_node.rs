@@ -8,7 +8,7 @@ use crate::client::named_id;
 use crate::messages::{CONSUMER, options_block};
 use crate::nodes::Nodes;
 use crate::nodes::segments::{LARGE, segments};
-use crate::running::TestBroker;
+use crate::test_broker::TestBroker;
 
 #[test]
 fn invalid_cluster_options_are_reported_with_a_hint() {

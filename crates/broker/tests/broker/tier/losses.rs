@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use corelog_testkit::broker::Signal;
 use corelog_testkit::wait::until;
 
-use super::procedures::run;
+use super::ownership_transfer::run;
 use super::{CANNOT_READ, RunningBroker, TierFixture, poll_body_from};
 use crate::messages::{
     CONSUMER, PollFrom, create, options_block, parse_poll, poll_body, send, to_partition,

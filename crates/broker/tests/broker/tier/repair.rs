@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 
 use super::TierFixture;
-use super::procedures::run;
+use super::ownership_transfer::run;
 use crate::messages::{send, to_partition};
 
 const PARTITION: &str = "data/streams/0/topics/0/partitions/0";

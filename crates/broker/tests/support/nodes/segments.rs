@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use corelog_testkit::wait::until;
 
-use super::leader::label;
+use super::leader_client::label;
 
 pub(crate) const PARTITION: &str = "streams/0/topics/0/partitions/0";
 /// Four messages of this length fill a segment of 1 MiB.

@@ -11,7 +11,7 @@ use crate::messages::{
     CONSUMER, PollFrom, batch, create, parse_poll, poll_body, send, send_body, to_partition, topic,
 };
 use crate::nodes::Nodes;
-use crate::nodes::leader::{GROUP, Refusal, classify_reply, store_body, try_change};
+use crate::nodes::leader_client::{GROUP, Refusal, classify_reply, store_body, try_change};
 
 /// The TCP port, role and status of each node, by port.
 fn roster(metadata: &Reply) -> Vec<(u16, u8, u8)> {

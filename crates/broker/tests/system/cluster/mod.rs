@@ -5,7 +5,7 @@ mod full_leader;
 mod healing;
 mod links;
 mod losses;
-mod moves;
+mod address_changes;
 mod network;
 mod operations;
 mod restore;

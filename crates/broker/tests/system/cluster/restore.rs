@@ -12,7 +12,7 @@ use crate::accounts::SECRET;
 use crate::client::{join, name};
 use crate::messages::topic;
 use crate::nodes::Nodes;
-use crate::nodes::leader::{Refusal, label, try_send};
+use crate::nodes::leader_client::{Refusal, label, try_send};
 use crate::nodes::segments::{LARGE, PARTITION, await_stored};
 
 /// Restarts node 2 after `damage`, and waits until it has caught up.

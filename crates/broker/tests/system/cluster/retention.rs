@@ -6,7 +6,7 @@ use super::form_cluster;
 use crate::client::{join, name};
 use crate::messages::{CONSUMER, TOPIC, options_block, topic};
 use crate::nodes::Nodes;
-use crate::nodes::leader::store_body;
+use crate::nodes::leader_client::store_body;
 use crate::nodes::segments::{LARGE, base_offsets};
 
 fn set_expiry(nodes: &Nodes, expiry: &str) {

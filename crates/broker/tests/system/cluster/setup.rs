@@ -5,7 +5,7 @@ use std::net::TcpStream;
 
 use crate::client::{name, named_id};
 use crate::nodes::Nodes;
-use crate::nodes::leader::{label, try_send};
+use crate::nodes::leader_client::{label, try_send};
 use crate::nodes::segments::await_stored;
 
 #[test]

@@ -18,7 +18,7 @@ use crate::client::{join, named_id};
 use crate::launch::directory;
 use crate::messages::{CONSUMER, STREAM, options_block, topic};
 use crate::nodes::Nodes;
-use crate::nodes::leader::{Refusal, store_body, try_send};
+use crate::nodes::leader_client::{Refusal, store_body, try_send};
 use crate::nodes::segments::base_offsets;
 
 const DISK_MIB: usize = 64;

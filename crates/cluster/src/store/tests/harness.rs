@@ -18,7 +18,7 @@ use tempfile::TempDir;
 
 use crate::entry::{Command, Entry, LeaderId, LogId, PartitionIncarnation, UnstampedBatch};
 use crate::net::peers::Peers;
-use crate::shared::{RunningNode, Shared};
+use crate::shared_state::{RunningNode, Shared};
 use crate::store::{Checkpoint, ReadOutcome, Store, open_wal};
 use crate::timing::Timing;
 use crate::{Addresses, Credentials, DIRECTORY, Options, Record};

@@ -1,15 +1,15 @@
 //! Tests of the store on real engines, driven as openraft drives it.
 
-mod bytes;
+mod golden_bytes;
 mod crashes;
 mod damage;
-mod footprint;
-mod gaps;
+mod space_estimates;
+mod snapshot_gaps;
 mod harness;
 mod log;
 mod salvage;
 mod snapshots;
-mod stale;
+mod stale_directories;
 mod start_offsets;
-mod suite;
+mod openraft_suite;
 mod votes;

@@ -11,7 +11,7 @@ use corelog_testkit::wait::until;
 
 use super::subscriber::{await_event, await_event_matching, events_named};
 use super::support::{P, batch, builder, open_with_topic, segment_path};
-use crate::mounted::mount_disk;
+use crate::mounted_disk::mount_disk;
 
 fn errno_rule(op: Op, kind: Kind, errno: i32) -> Rule {
     Rule::new(op, kind, Answer::Errno(errno))

@@ -11,7 +11,7 @@ use corelog_crash::hostile::{Answer, Kind, Op, Rule};
 
 use super::subscriber::{LoggedEvent, await_event, events_named};
 use super::support::{P, batch, builder, open_with_topic, partition_dir, segment_path};
-use crate::mounted::{mount_disk, temp_dir};
+use crate::mounted_disk::{mount_disk, temp_dir};
 
 /// Asserts that the `partition_recovered` event agrees with the engine's report on its only
 /// partition.

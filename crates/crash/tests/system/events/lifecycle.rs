@@ -10,7 +10,7 @@ use corelog_testkit::wait::until;
 
 use super::subscriber::{LoggedEvent, await_event, events_named};
 use super::support::{P, batch, builder, open_with_topic, segment_path};
-use crate::mounted::temp_dir;
+use crate::mounted_disk::temp_dir;
 
 #[test]
 fn a_healthy_engine_logs_its_lifecycle_events() {

@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use crate::mounted::temp_dir;
+use crate::mounted_disk::temp_dir;
 
 #[test]
 fn random_disk_faults_lose_no_acknowledged_data_and_traffic_resumes() {

@@ -10,7 +10,7 @@ use std::time::Duration;
 use corelog_crash::hostile::{Answer, Kind, Op, Rule, When};
 use corelog_testkit::wait::until;
 
-use crate::mounted::mount_disk;
+use crate::mounted_disk::mount_disk;
 
 const BLOCK: usize = 4096;
 

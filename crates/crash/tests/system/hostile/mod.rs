@@ -1,8 +1,8 @@
 //! Tests of an engine on faulty disks. They need root for FUSE, loop devices and mounts.
 
-mod bounds;
+mod memory_and_catalog;
 mod campaign;
-mod devices;
+mod loop_devices;
 mod disk;
 mod purge;
 mod running;

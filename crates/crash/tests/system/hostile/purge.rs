@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use corelog::consumers::ConsumerKey;
 use corelog::{Ack, Client, PartitionId, Poll};
-use corelog_crash::content::{BatchGenerator, BatchKey};
+use corelog_crash::batch_generator::{BatchGenerator, BatchKey};
 use corelog_crash::hostile::{Answer, Op, Rule};
 
 use super::support::{builder, create_topics, unused_rules};
-use crate::mounted::mount_disk;
+use crate::mounted_disk::mount_disk;
 
 /// A purge fails if its directory operations fail. The old messages and stored offsets must stay
 /// invisible from then on, also after a restart.

@@ -7,14 +7,14 @@ use std::time::Duration;
 
 use corelog::error::{AppendError, storage};
 use corelog::{Ack, BatchBuilder, Limits, Message, PartitionId, TopicConfig};
-use corelog_crash::content::{BatchGenerator, BatchKey};
+use corelog_crash::batch_generator::{BatchGenerator, BatchKey};
 use corelog_crash::hostile::{Answer, Kind, Op, Rule, TrafficCounts, When};
 use corelog_testkit::wait::{LIMIT, until};
 
 use super::support::{
     FSYNC_TOPIC, PLAIN_TOPIC, RunningEngine, builder, create_topics, has_progressed, unused_rules,
 };
-use crate::mounted::mount_disk;
+use crate::mounted_disk::mount_disk;
 
 /// The effect of a fault on a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

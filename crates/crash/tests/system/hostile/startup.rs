@@ -12,7 +12,7 @@ use corelog_crash::history::{Crash, History};
 use corelog_crash::hostile::{Answer, Kind, Op, Rule, When};
 
 use super::support::{RunningEngine, builder, has_progressed, unused_rules};
-use crate::mounted::{MountedDisk, mount_disk, temp_dir};
+use crate::mounted_disk::{MountedDisk, mount_disk, temp_dir};
 
 /// The files that a killed engine has left, and their histories.
 struct CrashImage {

@@ -5,7 +5,7 @@ use std::fmt::{self, Display};
 use serde::Serialize;
 
 use crate::commands::verify::partition_report::OffsetRange;
-use crate::output::fold::WrappedLine;
+use crate::output::line_wrap::WrappedLine;
 use crate::output::units::Bytes;
 
 #[derive(Default, Serialize)]

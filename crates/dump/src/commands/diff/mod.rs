@@ -4,10 +4,10 @@
 //! logs are compared by offset (module `by_offset`), and module `directories` reports the result.
 
 pub(crate) mod args;
-mod bytes;
-mod offsets;
-mod tree;
-mod unread;
+mod by_bytes;
+mod by_offset;
+mod directories;
+mod unavailable_offsets;
 
 use std::io::Write;
 use std::path::Path;
@@ -15,18 +15,18 @@ use std::path::Path;
 use serde_json::json;
 
 use self::args::DiffArgs;
-use self::bytes::ByteComparison;
-use self::unread::{EvictedRange, compare_gaps};
+use self::by_bytes::ByteComparison;
+use self::unavailable_offsets::{EvictedRange, compare_gaps};
 use crate::commands::job::report_discovery;
 use crate::commands::topic_args::{CATALOG_FILE, TopicArgs};
 use crate::failure::Failure;
 use crate::output::json;
-use crate::scan::coverage::Coverage;
+use crate::scan::gap_detection::Coverage;
 use crate::scan::headers::each_header;
 use crate::scan::journal::backlog::Backlog;
 use crate::scan::select::Selection;
 use crate::scan::visit::Order;
-use crate::scan::watch::{PartitionSnapshot, PartitionWatcher, WatchedRead};
+use crate::scan::partition_watcher::{PartitionSnapshot, PartitionWatcher, WatchedRead};
 use crate::session::Session;
 use crate::source::discover::{AcceptedInputs, Partition};
 
@@ -41,9 +41,9 @@ pub(crate) fn run(session: &mut Session, args: &DiffArgs) -> Result<(), Failure>
         return Ok(());
     }
     let watcher = &mut PartitionWatcher::new(a.iter().chain(&b));
-    match (&a[..], &b[..], tree::pair_partitions([(&args.a, &a), (&args.b, &b)])) {
+    match (&a[..], &b[..], directories::pair_partitions([(&args.a, &a), (&args.b, &b)])) {
         (.., Some(pairs)) if pairs.len() == 1 || !is_single_log_comparison(&a, &b, args) => {
-            tree::run(session, watcher, &pairs, args)?
+            directories::run(session, watcher, &pairs, args)?
         }
         ([a], [b], _) => compare_two_logs(session, watcher, a, b, args)?,
         _ => {
@@ -82,11 +82,11 @@ fn compare_two_logs(
         }
     };
     let WatchedRead::Read(Some((compared, not_compared))) = outcome else {
-        return tree::run(session, watcher, &[(Path::new(""), pair)].into(), args);
+        return directories::run(session, watcher, &[(Path::new(""), pair)].into(), args);
     };
     let is_equal = session.is_clean() && not_compared.is_empty();
     if args.json {
-        let mut document = bytes::json_document(&compared);
+        let mut document = by_bytes::json_document(&compared);
         document["equal"] = json!(is_equal);
         if !not_compared.is_empty() {
             document["not_compared"] = json!(not_compared);
@@ -102,7 +102,7 @@ fn compare_two_logs(
             writeln!(session.out, "all {bytes} compared bytes match")?
         }
         (bytes, None) => writeln!(session.out, "incomplete comparison; {bytes} bytes match")?,
-        (bytes, Some((a, b))) => bytes::print_difference(session, *bytes, a, b)?,
+        (bytes, Some((a, b))) => by_bytes::print_difference(session, *bytes, a, b)?,
     }
     Ok(not_compared.iter().try_for_each(|it| writeln!(session.out, "{it}"))?)
 }
@@ -116,7 +116,7 @@ fn compare_by_bytes(
     let both_have_manifests = pair.iter().flatten().all(|it| it.manifest.is_some());
     let pair = pair.map(|side| Some(&side?.partition));
     let [Some(a), Some(b)] = pair else { return Ok(None) };
-    let Some(compared) = bytes::compare(session, a, b)? else { return Ok(None) };
+    let Some(compared) = by_bytes::compare(session, a, b)? else { return Ok(None) };
     if let Some((left, right)) = &compared.1 {
         // Retention, eviction and journals change which batches are in an engine's segments, so
         // segments that start or end at different offsets are compared by offset.
@@ -127,7 +127,7 @@ fn compare_by_bytes(
                     .report("warning: --shared has no effect on an export; compare its sources")?;
             }
         } else if args.shared
-            || both_have_manifests && (has_ended || !bytes::have_same_first_offset(a, b))
+            || both_have_manifests && (has_ended || !by_bytes::have_same_first_offset(a, b))
         {
             return Ok(None);
         }

@@ -2,7 +2,7 @@
 //! command.
 
 pub(crate) mod args;
-mod command;
+mod pipe;
 
 use std::fs::File;
 use std::io::{self, BufWriter, IsTerminal, Write};
@@ -11,11 +11,11 @@ use std::path::{Path, PathBuf};
 use corelog_format::segment_file_name;
 
 use crate::commands::extract::args::{Format, Framing};
-use crate::commands::show::last::oldest_first;
+use crate::commands::show::last_messages::oldest_first;
 use crate::failure::{EscapedPath, Failure};
 use crate::output::rows::{self, Payload, RowFormat};
 use crate::output::style::Style;
-use crate::output::target;
+use crate::output::destination;
 use crate::output::units::Count;
 use crate::scan::select::Selection;
 use crate::scan::walk::Flow;
@@ -41,7 +41,7 @@ pub(crate) fn run(
 ) -> Result<(), Failure> {
     match target {
         Target::Pipe { command, framing } => {
-            command::pipe_payloads(session, partitions, selection, &command, framing)
+            pipe::pipe_payloads(session, partitions, selection, &command, framing)
         }
         Target::Copy { format: Format::Raw, output: None, .. } if io::stdout().is_terminal() => {
             let why =
@@ -161,7 +161,7 @@ impl Output {
                 true => path.join(segment_file_name(base_offset)),
                 false => path.clone(),
             };
-            let file = target::create(&path)?;
+            let file = destination::create(&path)?;
             *self = Output::Open(path, BufWriter::with_capacity(1 << 18, file));
         }
         match self {
@@ -177,7 +177,7 @@ impl Output {
     fn mark_as_export(&self) -> Result<(), Failure> {
         let Output::Open(path, _) = self else { return Ok(()) };
         match export::marker_of(path) {
-            Some(marker) if !marker.exists() => target::create(&marker).map(drop),
+            Some(marker) if !marker.exists() => destination::create(&marker).map(drop),
             _ => Ok(()),
         }
     }

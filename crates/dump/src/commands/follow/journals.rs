@@ -13,12 +13,12 @@ use std::path::{Path, PathBuf};
 use corelog_format::JOURNAL_DIR;
 
 use super::segment::unmapped_access;
-use super::tail::PartitionTail;
+use super::partition::PartitionTail;
 use crate::commands::show::RowPrinter;
 use crate::failure::Failure;
-use crate::scan::journal::feed::{JournalFeed, Record};
-use crate::scan::journal::set::files_in;
-use crate::scan::records::data_dir;
+use crate::scan::journal::follower::{JournalFeed, Record};
+use crate::scan::journal::directory::files_in;
+use crate::scan::metadata_files::data_dir;
 use crate::session::Session;
 
 /// The maximum number of bytes that one poll reads from a journal, so that a busy journal does not

@@ -4,7 +4,7 @@
 pub(crate) mod args;
 mod journals;
 mod segment;
-mod tail;
+mod partition;
 
 use std::collections::BTreeMap;
 use std::io::{ErrorKind, Write};
@@ -20,13 +20,13 @@ use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::flag;
 
 use self::journals::{FollowedJournals, TailsByIncarnation};
-use self::tail::PartitionTail;
+use self::partition::PartitionTail;
 use crate::commands::job::report_discovery;
 use crate::commands::show::RowPrinter;
-use crate::commands::show::last::oldest_first;
+use crate::commands::show::last_messages::oldest_first;
 use crate::commands::topic_args::TopicArgs;
 use crate::failure::{EscapedPath, Failure};
-use crate::scan::ranges;
+use crate::scan::offset_parsing;
 use crate::scan::select::Selection;
 use crate::session::Session;
 use crate::source::discover::{AcceptedInputs, Partition};
@@ -57,7 +57,7 @@ impl StartFrom {
         match text {
             "start" => Ok(StartFrom::Start),
             "end" => Ok(StartFrom::End),
-            text => ranges::offset(text)
+            text => offset_parsing::offset(text)
                 .map(StartFrom::Offset)
                 .map_err(|_| format!("expected start, end or an offset, found \"{text}\"")),
         }

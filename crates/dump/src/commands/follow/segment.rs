@@ -4,7 +4,7 @@ use corelog_format::{Anchor, BATCH_HEADER_LEN, Batch, Expect, Scan, Step, first_
 
 use super::StartFrom;
 use crate::failure::{EscapedPath, Failure};
-use crate::scan::durable::{self, DurableState};
+use crate::scan::durable_mark::{self, DurableState};
 use crate::scan::resync::{self, ResyncBudget, ResyncResult};
 use crate::scan::seek::Index;
 use crate::scan::select::Selection;
@@ -41,7 +41,7 @@ impl SegmentReader {
         let mut source = Source::open(&segment.path, segment.links, access)?;
         // Bypass the page cache even if the file is not locked: its engine may be about to lock it.
         source.bypass_page_cache();
-        let facts = durable::segment_facts(partition, segment, &DurableState::unknown());
+        let facts = durable_mark::segment_facts(partition, segment, &DurableState::unknown());
         let mut position = BatchBoundary::segment_start(facts);
         let mut index = Index::open(
             &segment.path,

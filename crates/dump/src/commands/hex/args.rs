@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{ArgGroup, Args};
 
-use crate::scan::ranges;
+use crate::scan::offset_parsing;
 
 /// Print an annotated hex dump of a batch and mark invalid fields.
 ///
@@ -21,10 +21,10 @@ pub(crate) struct HexArgs {
     #[arg(required = true, value_name = "FILE")]
     pub(crate) path: PathBuf,
     /// Show the message with this offset.
-    #[arg(long, value_name = "N", value_parser = ranges::offset)]
+    #[arg(long, value_name = "N", value_parser = offset_parsing::offset)]
     pub(crate) offset: Option<u64>,
     /// Show the batch or record that contains this byte position (256 or 0x100).
-    #[arg(long, value_name = "POS", value_parser = ranges::position)]
+    #[arg(long, value_name = "POS", value_parser = offset_parsing::position)]
     pub(crate) at: Option<u64>,
     /// Show every frame and complete payloads.
     #[arg(long)]

@@ -12,7 +12,7 @@ use corelog_format::{BATCH_BYTES_MAX, BatchHeader, FormatError};
 
 use crate::failure::{EscapedPath, Failure};
 use crate::output::annotate::{self, BATCH_BYTES_MIN};
-use crate::scan::durable;
+use crate::scan::durable_mark;
 use crate::scan::seek::Index;
 use crate::scan::select::Selection;
 use crate::scan::visit::selected_segments;
@@ -55,7 +55,7 @@ pub(crate) fn run(
         Target::Position(_) => Selection::everything(),
     };
     for partition in partitions {
-        let durable = durable::load(session, &partition.dir)?;
+        let durable = durable_mark::load(session, &partition.dir)?;
         let segments = selected_segments(partition, &selection);
         if let (Target::Position(_), [_, _, ..]) = (target, &segments[..]) {
             let why = "contains several segments; --at needs a single segment file";
@@ -70,7 +70,7 @@ pub(crate) fn run(
                 }
                 Err(failure) => return Err(failure),
             };
-            let facts = durable::segment_facts(partition, segment, &durable);
+            let facts = durable_mark::segment_facts(partition, segment, &durable);
             let finder = BatchFinder { access: session.access, segment, target };
             let found =
                 source.retry_if_truncated(|source| finder.find(source, facts, &selection))?;

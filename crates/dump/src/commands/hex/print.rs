@@ -10,7 +10,7 @@ use serde::Serialize;
 use super::HexOptions;
 use crate::failure::{EscapedPath, Failure};
 use crate::output::annotate::{Part, Piece};
-use crate::output::fold;
+use crate::output::line_wrap;
 use crate::output::json::{self, Hex};
 use crate::output::style::Colour;
 use crate::session::Session;
@@ -220,7 +220,7 @@ impl<'s> Printer<'s> {
         let rows: Vec<&[u8]> =
             if zeros { vec![&[]] } else { shown_bytes.chunks(ROW_BYTES).collect() };
         let out = &mut self.session.out;
-        let mut value = fold::wrap_lines(&piece.value, fold::COLUMNS - VALUE_COLUMN);
+        let mut value = line_wrap::wrap_lines(&piece.value, line_wrap::COLUMNS - VALUE_COLUMN);
         for (row, number) in rows.into_iter().zip(0..) {
             let at = self.base + (piece.at + number * ROW_BYTES) as u64;
             let digits = if zeros { format!("00 x {}", all.len()) } else { hex_row(row) };

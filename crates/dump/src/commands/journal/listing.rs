@@ -12,10 +12,10 @@ use super::args::JournalArgs;
 use super::report;
 use crate::commands::topic_args::add_names;
 use crate::failure::{EscapedPath, Failure};
-use crate::output::fold::WrappedLine;
+use crate::output::line_wrap::WrappedLine;
 use crate::output::json::LazySeq;
 use crate::output::time::Utc;
-use crate::scan::durable::{self, DurableState};
+use crate::scan::durable_mark::{self, DurableState};
 use crate::scan::journal::backlog::{RecordState, RecordSummary, Replay, end_offset};
 use crate::scan::journal::file::Journal;
 use crate::session::Session;
@@ -37,7 +37,7 @@ impl PartitionsByIncarnation {
         }
         let mut directories = HashMap::new();
         for partition in found.partitions {
-            let durable = durable::load(session, &partition.dir)?;
+            let durable = durable_mark::load(session, &partition.dir)?;
             if let Some(incarnation) = durable.manifest().map(|manifest| manifest.incarnation) {
                 directories.insert(incarnation, (partition, durable));
             }

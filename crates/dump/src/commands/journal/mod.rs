@@ -16,8 +16,8 @@ use crate::failure::{EscapedPath, Failure};
 use crate::output::json::{self, ListWriter};
 use crate::output::rows::{self, Payload, RowFormat};
 use crate::scan::journal::file::Journal;
-use crate::scan::journal::set::{Journals, data_dir_of_journals};
-use crate::scan::records;
+use crate::scan::journal::directory::{Journals, data_dir_of_journals};
+use crate::scan::metadata_files;
 use crate::scan::walk::Verdict;
 use crate::session::Session;
 use crate::source::SymlinkPolicy;
@@ -76,7 +76,7 @@ fn read_directory(session: &mut Session, path: &Path) -> Result<FoundJournals, F
     let found = Journals::in_dir(session, &dir)?;
     let expected = data_dir
         .as_deref()
-        .and_then(records::read_data_dir_files)
+        .and_then(metadata_files::read_data_dir_files)
         .map_or(0, |data_dir| data_dir.catalog.journal_count);
     let journals = found.including_missing(expected);
     let is_empty = journals.is_empty() && !found.has_failed;

@@ -9,10 +9,10 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::failure::{EscapedPath, Failure};
-use crate::output::fold::WrappedLine;
+use crate::output::line_wrap::WrappedLine;
 use crate::scan::journal::backlog::end_offset;
 use crate::scan::journal::file::{HeadState, Journal};
-use crate::scan::journal::set::Journals;
+use crate::scan::journal::directory::Journals;
 use crate::session::Session;
 
 /// The maximum number of faults that are listed per journal. Further faults are only counted.

@@ -3,7 +3,7 @@
 pub(crate) mod args;
 mod summary;
 mod table;
-mod usage;
+mod disk_usage;
 
 use std::io::{self, Write};
 use std::path::Path;
@@ -17,15 +17,15 @@ use self::table::Table;
 use crate::commands::job::report_discovery;
 use crate::failure::{EscapedPath, Failure};
 use crate::output::json::{self, Out};
-use crate::scan::coverage::Coverage;
-use crate::scan::durable::DurableState;
+use crate::scan::gap_detection::Coverage;
+use crate::scan::durable_mark::DurableState;
 use crate::scan::headers::{HeaderScanEnd, each_header};
 use crate::scan::index_check::{IndexCheck, IndexState};
 use crate::scan::journal::backlog::Backlog;
-use crate::scan::journal::set::Journals;
+use crate::scan::journal::directory::Journals;
 use crate::scan::select::Selection;
 use crate::scan::visit::Order;
-use crate::scan::watch::{PartitionSnapshot, PartitionWatcher, WatchedRead};
+use crate::scan::partition_watcher::{PartitionSnapshot, PartitionWatcher, WatchedRead};
 use crate::session::Session;
 use crate::source::Source;
 use crate::source::discover::{AcceptedInputs, Partition, Segment};

@@ -9,12 +9,12 @@ use std::sync::Arc;
 use corelog_format::JOURNAL_DIR;
 use serde::{Serialize, Serializer};
 
-use super::{Listing, usage};
+use super::{Listing, disk_usage};
 use crate::commands::topic_args::CATALOG_FILE;
 use crate::failure::{EscapedPath, Failure};
-use crate::output::fold::WrappedLine;
+use crate::output::line_wrap::WrappedLine;
 use crate::output::json::Out;
-use crate::output::names::TopicNames;
+use crate::output::topic_names::TopicNames;
 use crate::output::style::{Colour, Style};
 use crate::output::units::Bytes;
 use crate::scan::tiered::local_manifest;
@@ -117,7 +117,7 @@ impl Summary {
             // Empty directories are not listed.
             if path.read_dir().map_or(path.exists(), |mut entries| entries.next().is_some()) {
                 self.shared
-                    .push(SharedEntry { disk_bytes: usage::bytes_on_disk(session, &path)?, path });
+                    .push(SharedEntry { disk_bytes: disk_usage::bytes_on_disk(session, &path)?, path });
             }
         }
         Ok(())
@@ -203,18 +203,18 @@ impl Totals {
             sums.preallocated_bytes =
                 sums.preallocated_bytes.saturating_add(listed.preallocated_bytes());
             if !partition.is_whole_dir && !is_stdin(&listed.segment.path) {
-                sums.disk_bytes += usage::bytes_on_disk(session, &listed.segment.path)?;
+                sums.disk_bytes += disk_usage::bytes_on_disk(session, &listed.segment.path)?;
             }
         }
         if partition.is_whole_dir {
-            sums.disk_bytes = usage::bytes_on_disk(session, &partition.dir)?;
+            sums.disk_bytes = disk_usage::bytes_on_disk(session, &partition.dir)?;
             if let Some(mut manifest) = local_manifest(&partition.dir) {
                 // A segment that was listed and is being evicted counts as local.
                 let first_listed = listing.segments.first().and_then(|it| it.segment.named_offset);
                 let first_local = &mut manifest.local.first_offset;
                 *first_local = first_listed.map_or(*first_local, |it| it.min(*first_local));
                 (sums.evicted_messages, sums.evicted_bytes) =
-                    usage::evicted_totals(&partition.dir, &manifest);
+                    disk_usage::evicted_totals(&partition.dir, &manifest);
             }
         }
         Ok(sums)

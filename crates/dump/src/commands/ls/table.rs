@@ -10,7 +10,7 @@ use corelog_format::segment_file_name;
 
 use super::SegmentSummary;
 use crate::failure::EscapedPath;
-use crate::output::fold::WrappedLine;
+use crate::output::line_wrap::WrappedLine;
 use crate::output::json::Out;
 use crate::output::style::{Colour, Style};
 use crate::output::time::Utc;

@@ -13,10 +13,10 @@ use corelog_format::{ConsumerKind, OffsetEntry};
 use self::args::OffsetsArgs;
 use crate::commands::job::report_discovery;
 use crate::failure::{EscapedPath, Failure};
-use crate::output::names::TopicNames;
-use crate::scan::coverage::last_base_offset;
+use crate::output::topic_names::TopicNames;
+use crate::scan::gap_detection::last_base_offset;
 use crate::scan::cursor::Cursor;
-use crate::scan::records::{self, StoredRecord};
+use crate::scan::metadata_files::{self, StoredRecord};
 use crate::scan::select::Selection;
 use crate::scan::tiered::local_manifest;
 use crate::scan::visit::Order;
@@ -138,12 +138,12 @@ fn group_name(names: Option<&TopicNames>, (kind, id): ConsumerKey) -> Option<&st
 /// Reads the entries of the offset table in `dir` or, if there is no table, of Iggy's offset files.
 /// Returns `None` if the table cannot be read, so that the lag is unknown.
 fn stored(session: &mut Session, dir: &Path) -> Result<Option<Vec<OffsetEntry>>, Failure> {
-    let table = records::read_offset_table(dir);
+    let table = metadata_files::read_offset_table(dir);
     let incarnation = local_manifest(dir).map(|it| it.local.incarnation);
     let mut problems = table.problems();
     let entries = match table {
         StoredRecord::Missing => {
-            let files = records::read_reference_offsets(dir);
+            let files = metadata_files::read_reference_offsets(dir);
             problems = files.problems;
             files.entries
         }

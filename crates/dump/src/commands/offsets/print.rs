@@ -10,9 +10,9 @@ use serde::Serialize;
 use super::args::OffsetsArgs;
 use super::{ConsumerKey, PartitionOffsets};
 use crate::failure::EscapedPath;
-use crate::output::fold::WrappedLine;
+use crate::output::line_wrap::WrappedLine;
 use crate::output::json::{self, ListWriter, Out};
-use crate::output::names::TopicNames;
+use crate::output::topic_names::TopicNames;
 use crate::output::style::{Colour, Style};
 use crate::source::discover::Partition;
 

@@ -11,7 +11,7 @@ use crate::failure::{EscapedPath, Failure};
 use crate::output::json::{self, ListWriter};
 use crate::output::style::{Colour, Style};
 use crate::output::time::Utc;
-use crate::scan::durable::DurableState;
+use crate::scan::durable_mark::DurableState;
 use crate::scan::index_check::{index_path_of, may_be_unfinished};
 use crate::session::Session;
 use crate::source::Source;

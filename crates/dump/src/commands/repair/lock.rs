@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 use rustix::fs::FlockOperation;
 
 use crate::failure::Failure;
-use crate::scan::records;
+use crate::scan::metadata_files;
 use crate::source::discover::Partition;
-use crate::source::live::{self, FlockStatus};
+use crate::source::flock::{self, FlockStatus};
 
 /// Locks that are held until this is dropped.
 #[derive(Debug)]
@@ -39,7 +39,7 @@ pub(crate) enum LockResult {
 /// Returns the files that an engine locks while it uses the partition: the data directory's `LOCK`
 /// file and the segments.
 fn lock_paths(partition: &Partition) -> Vec<PathBuf> {
-    let data_dir_lock = records::data_dir(&partition.dir).map(|data| data.join("LOCK"));
+    let data_dir_lock = metadata_files::data_dir(&partition.dir).map(|data| data.join("LOCK"));
     let logs = partition.segments.iter().map(|segment| segment.path.clone());
     data_dir_lock.into_iter().chain(logs).collect()
 }
@@ -49,7 +49,7 @@ fn lock_paths(partition: &Partition) -> Vec<PathBuf> {
 pub(crate) fn find_locked_file(partition: &Partition) -> Option<PathBuf> {
     lock_paths(partition)
         .into_iter()
-        .find(|path| live::flock_status_at(path) != FlockStatus::Unlocked)
+        .find(|path| flock::flock_status_at(path) != FlockStatus::Unlocked)
 }
 
 /// Takes the locks. Missing files are skipped; an engine that starts later finds the segments locked.

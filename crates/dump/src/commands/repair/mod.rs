@@ -16,9 +16,9 @@ mod apply;
 pub(crate) mod args;
 mod files;
 pub(crate) mod index_show;
-mod journaled;
+mod journal_check;
 mod lock;
-mod named_files;
+mod individual_files;
 mod plan;
 #[cfg(test)]
 mod tests;
@@ -33,11 +33,11 @@ use crate::commands::verify;
 use crate::commands::verify::partition_report::OffsetRange;
 use crate::failure::{EscapedPath, Failure};
 use crate::output::json;
-use crate::scan::durable::{DurableState, ManifestProblem};
+use crate::scan::durable_mark::{DurableState, ManifestProblem};
 use crate::scan::index_check::IndexState;
-use crate::scan::records;
+use crate::scan::metadata_files;
 use crate::scan::tiered::TieringState;
-use crate::scan::watch::PartitionWatcher;
+use crate::scan::partition_watcher::PartitionWatcher;
 use crate::session::Session;
 use crate::source::AccessOptions;
 use crate::source::discover::{self, AcceptedInputs, Partition};
@@ -74,7 +74,7 @@ pub(crate) fn run(
     let mut printer = ResultPrinter::begin(session, options, "partitions")?;
     let mut reported_lock = None;
     for partition in partitions {
-        let partition = match named_files::partition_to_repair(partition) {
+        let partition = match individual_files::partition_to_repair(partition) {
             Ok(Ok(partition)) => partition,
             Ok(Err(why)) => {
                 session.refuse(why)?;
@@ -126,7 +126,7 @@ fn repair_unless_journaled(
     partition: &Partition,
     options: RepairOptions,
 ) -> Result<RepairOutcome, Failure> {
-    match journaled::refusal_reason(session, partition)? {
+    match journal_check::refusal_reason(session, partition)? {
         Some(why) => Ok(lock::find_locked_file(partition)
             .map_or(RepairOutcome::Journaled(why), RepairOutcome::Locked)),
         None => repair_partition(partition, options),
@@ -297,7 +297,7 @@ pub fn repair(dir: &Path, apply: bool) -> Result<Repair, String> {
         ([failure, ..], _) => return Err(failure.to_string()),
         _ => return Err(format!("{}: not a single partition", EscapedPath(dir))),
     };
-    if let Some(backup) = records::enclosing_incomplete_backup(&partition.dir) {
+    if let Some(backup) = metadata_files::enclosing_incomplete_backup(&partition.dir) {
         return Err(backup.to_string());
     }
     let options = RepairOptions { apply, ..RepairOptions::default() };
@@ -411,7 +411,7 @@ pub(crate) fn check_indexes(
                 session.report(match partition.has_export() {
                     true => format!("{}: an export has no index", EscapedPath(&report.path)),
                     false => {
-                        named_files::no_base_offset(&report.path, report.first_offset).to_string()
+                        individual_files::no_base_offset(&report.path, report.first_offset).to_string()
                     }
                 })?;
             }

@@ -12,7 +12,7 @@ use corelog_format::{BatchHeader, Manifest, Mark, gap_file_name, segment_file_na
 
 use crate::commands::verify::partition_report::OffsetRange;
 use crate::failure::{EscapedPath, Failure};
-use crate::scan::durable::{self, DurableState};
+use crate::scan::durable_mark::{self, DurableState};
 use crate::scan::index_check::{IndexCheck, IndexState};
 use crate::scan::tiered::TieringState;
 use crate::scan::walk::{Flow, SegmentFacts, Verdict, WalkEvent, walk};
@@ -319,7 +319,7 @@ fn scan_segment(
     let facts = SegmentFacts {
         durable_to: 0,
         time_rises_from: u64::MAX,
-        ..durable::segment_facts(partition, segment, durable)
+        ..durable_mark::segment_facts(partition, segment, durable)
     };
     let walked = walk(&mut source, facts, &mut |event| {
         match event {

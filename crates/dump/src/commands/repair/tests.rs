@@ -11,7 +11,7 @@ use corelog_format::{Manifest, Mark, SLOT_LEN, index_file_name, segment_file_nam
 use super::plan::{Plan, plan};
 use super::{RepairOutcome, apply, repair_partition};
 use crate::failure::Failure;
-use crate::scan::durable::DurableState;
+use crate::scan::durable_mark::DurableState;
 use crate::source::AccessOptions;
 use crate::source::discover::{self, Partition};
 use crate::testing;

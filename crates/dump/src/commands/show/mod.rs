@@ -1,16 +1,16 @@
 //! `show`: prints the selected batches or messages, one per line, as they are read.
 
 pub(crate) mod args;
-pub(crate) mod last;
+pub(crate) mod last_messages;
 
 use corelog_format::{Batch, Frame};
 
-use self::last::{OnMessages, oldest_first};
+use self::last_messages::{OnMessages, oldest_first};
 use crate::failure::Failure;
 use crate::output::json::ListWriter;
 use crate::output::render;
 use crate::output::rows::{self, RowFormat};
-use crate::scan::newest::newest_first;
+use crate::scan::merge_newest_first::newest_first;
 use crate::scan::select::Selection;
 use crate::scan::visit::{BatchLocation, Order};
 use crate::scan::walk::Flow;

@@ -1,10 +1,10 @@
 //! `stats`: the sizes, intervals, delays and rates of the selected data, as charts or JSON.
 
 pub(crate) mod args;
-mod draw;
+mod text_charts;
 mod histogram;
 mod json;
-mod series;
+mod time_series;
 mod svg;
 
 use std::path::PathBuf;
@@ -12,7 +12,7 @@ use std::path::PathBuf;
 use corelog_format::{Batch, BatchHeader, Frame};
 
 use crate::failure::{EscapedPath, Failure};
-use crate::output::{render, target};
+use crate::output::{render, destination};
 use crate::scan::select::Selection;
 use crate::scan::visit::{Order, each_batch};
 use crate::scan::walk::Flow;
@@ -20,7 +20,7 @@ use crate::session::Session;
 use crate::source::discover::Partition;
 
 use histogram::Histogram;
-use series::Series;
+use time_series::Series;
 
 /// The output options of `stats`.
 #[derive(Debug)]
@@ -80,7 +80,7 @@ pub(crate) fn run(
     selection: &Selection,
     output: &StatsOutput,
 ) -> Result<(), Failure> {
-    let prints_svg = output.svg.as_deref().filter(|path| target::is_stdout(path));
+    let prints_svg = output.svg.as_deref().filter(|path| destination::is_stdout(path));
     if let (Some(path), true) = (prints_svg, output.json) {
         let why = "--svg and --json cannot share standard output; give --svg a file name";
         return Err(Failure::unusable_path(path, why));
@@ -111,12 +111,12 @@ pub(crate) fn run(
         return Ok(svg::write(&stats, &mut session.out)?);
     }
     if let Some(path) = &output.svg {
-        svg::write(&stats, target::create(path)?).map_err(Failure::io(path, "write"))?;
+        svg::write(&stats, destination::create(path)?).map_err(Failure::io(path, "write"))?;
         session.report(format_args!("{}: written", EscapedPath(path)))?;
     }
     match output.json {
         true => json::write(&stats, &mut session.out)?,
-        false => draw::write(&stats, &mut session.out, session.style)?,
+        false => text_charts::write(&stats, &mut session.out, session.style)?,
     }
     Ok(())
 }

@@ -2,12 +2,12 @@
 //! Files are verified in parallel, and reported in order.
 
 pub(crate) mod args;
-pub(crate) mod chain;
+pub(crate) mod continuity;
 pub(crate) mod parallel;
 pub(crate) mod partition_report;
 pub(crate) mod report;
 pub(crate) mod segment_report;
-mod startup;
+mod startup_files;
 mod summary;
 pub(crate) mod verdicts;
 
@@ -25,12 +25,12 @@ use self::summary::Summary;
 use crate::commands::journal;
 use crate::failure::{EscapedPath, Failure};
 use crate::output::json;
-use crate::scan::durable::{DurableState, ManifestProblem, report_manifest_problem};
+use crate::scan::durable_mark::{DurableState, ManifestProblem, report_manifest_problem};
 use crate::scan::journal::backlog::Backlog;
-use crate::scan::journal::set::Journals;
-use crate::scan::records;
+use crate::scan::journal::directory::Journals;
+use crate::scan::metadata_files;
 use crate::scan::walk::{Level, Verdict};
-use crate::scan::watch::PartitionWatcher;
+use crate::scan::partition_watcher::PartitionWatcher;
 use crate::session::Session;
 use crate::source::AccessOptions;
 use crate::source::discover::{Partition, Segment};
@@ -129,7 +129,7 @@ pub(crate) fn run(
         },
     )?;
     let data_dirs: Vec<_> =
-        data_dirs.iter().filter_map(|path| records::read_data_dir_files(path)).collect();
+        data_dirs.iter().filter_map(|path| metadata_files::read_data_dir_files(path)).collect();
     let mut named = data_dirs.iter().filter(|data_dir| named_data_dirs.contains(&data_dir.path));
     let is_incomplete = data_dirs.iter().any(|data_dir| data_dir.incomplete.is_some());
     if is_incomplete
@@ -152,7 +152,7 @@ pub(crate) fn run(
             }
         }
         let faults = if is_named {
-            startup::check_startup_files(session, data_dir, &dir_journals)?
+            startup_files::check_startup_files(session, data_dir, &dir_journals)?
         } else {
             Vec::new()
         };
@@ -326,7 +326,7 @@ fn finish_partition(
     };
     let dir = &work.partition.dir;
     if work.partition.is_whole_dir {
-        chain::check_continuity(&mut reports, dir, work.durable());
+        continuity::check_continuity(&mut reports, dir, work.durable());
         partition_info.finish(&reports, work.durable());
     }
     let is_clean = matches!(work.manifest_result(), Ok((_, None)))

@@ -8,14 +8,14 @@ use corelog_format::{Manifest, OffsetTable};
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use crate::commands::verify::chain::{current_first_offset, has_new_segment_at};
+use crate::commands::verify::continuity::{current_first_offset, has_new_segment_at};
 use crate::commands::verify::report::Report;
 use crate::failure::EscapedPath;
-use crate::output::fold::WrappedLine;
-use crate::scan::coverage::AcceptedLosses;
-use crate::scan::durable::DurableState;
+use crate::output::line_wrap::WrappedLine;
+use crate::scan::gap_detection::AcceptedLosses;
+use crate::scan::durable_mark::DurableState;
 use crate::scan::journal::backlog::{Backlog, RecordSummary};
-use crate::scan::records::{self, DataDirFiles, ReferenceOffsets, SlotState, StoredRecord};
+use crate::scan::metadata_files::{self, DataDirFiles, ReferenceOffsets, SlotState, StoredRecord};
 use crate::scan::tiered::TieringState;
 
 /// The maximum number of holes, overlaps, ignored names and findings that are listed.
@@ -57,9 +57,9 @@ impl PartitionReport {
     /// `path`.
     pub(crate) fn read(path: PathBuf, id: Option<u64>, ignored: Vec<String>) -> PartitionReport {
         PartitionReport {
-            manifest: records::read_manifest(&path),
-            offset_table: records::read_offset_table(&path),
-            reference_offsets: records::read_reference_offsets(&path),
+            manifest: metadata_files::read_manifest(&path),
+            offset_table: metadata_files::read_offset_table(&path),
+            reference_offsets: metadata_files::read_reference_offsets(&path),
             path,
             id,
             ignored,
@@ -98,7 +98,7 @@ impl PartitionReport {
 
     /// Returns the data directory that contains the partition.
     pub(crate) fn data_dir(&self) -> Option<PathBuf> {
-        records::data_dir(&self.path)
+        metadata_files::data_dir(&self.path)
     }
 
     /// Runs the checks that need the reports on all files of the partition.

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use crate::commands::verify::partition_report::OffsetRange;
 use crate::failure::EscapedPath;
-use crate::output::fold::WrappedLine;
+use crate::output::line_wrap::WrappedLine;
 use crate::output::json::DisplayString;
 use crate::output::units::Count;
 use crate::scan::index_check::IndexState;

@@ -6,7 +6,7 @@ use corelog_format::{BatchHeader, Findings};
 use crate::commands::verify::partition_report::OffsetRange;
 use crate::commands::verify::report::{Fault, Finding, LOCKED_FINDING, Report, SkippedCheck};
 use crate::failure::Failure;
-use crate::scan::durable::{DurableState, segment_facts};
+use crate::scan::durable_mark::{DurableState, segment_facts};
 use crate::scan::index_check::{IndexCheck, IndexState};
 use crate::scan::walk::{Flow, Level, SegmentFacts, Verdict, WalkEvent, walk_at_level};
 use crate::source::discover::{Partition, Segment};

@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use super::partition_report::PartitionReport;
 use super::report::Report;
-use crate::output::fold::WrappedLine;
+use crate::output::line_wrap::WrappedLine;
 use crate::output::units::Count;
 use crate::scan::walk::Verdict;
 use crate::session::Session;

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use crate::commands::verify;
 use crate::commands::verify::report::Report;
-use crate::scan::records::IncompleteBackup;
+use crate::scan::metadata_files::IncompleteBackup;
 use crate::scan::walk::Verdict;
 use crate::session::Session;
 use crate::source::AccessOptions;

@@ -12,10 +12,10 @@ use corelog_format::{JournalRecord, JournalTear, QUARANTINE_DIR};
 use serde::Serialize;
 
 use super::file::Journal;
-use super::set::Journals;
-use super::superseded::superseded_from;
+use super::directory::Journals;
+use super::reassigned_offsets::superseded_from;
 use crate::failure::{EscapedPath, Failure, is_missing};
-use crate::scan::durable::{self, DurableState};
+use crate::scan::durable_mark::{self, DurableState};
 use crate::scan::walk::{BatchBoundary, Flow, WalkEvent, walk_from};
 use crate::session::Session;
 use crate::source::AccessOptions;
@@ -162,7 +162,7 @@ fn walk_from_mark(
             Some(first) if first > mark.segment && first == *end => 0,
             _ => continue,
         };
-        let facts = durable::segment_facts(&partition, segment, durable);
+        let facts = durable_mark::segment_facts(&partition, segment, durable);
         let start =
             BatchBoundary { at, next_offset: Some(*end), ..BatchBoundary::segment_start(facts) };
         segment.open(access)?.retry_if_truncated(|source| {

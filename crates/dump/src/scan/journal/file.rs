@@ -20,7 +20,7 @@ use memmap2::{MmapMut, MmapOptions};
 use crate::failure::Failure;
 use crate::scan::walk::Verdict;
 use crate::source::discover::Segment;
-use crate::source::map::AccessPattern;
+use crate::source::mmap::AccessPattern;
 use crate::source::{AccessOptions, Source, SymlinkPolicy};
 
 /// A journal file and the result of scanning it.

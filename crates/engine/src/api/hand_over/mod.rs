@@ -2,7 +2,7 @@
 //! data is in its bucket.
 
 mod monitored_store;
-mod objects;
+mod object_verifier;
 pub(crate) mod report;
 mod verify;
 
@@ -18,13 +18,13 @@ use futures_lite::future::{block_on, or};
 use futures_timer::Delay;
 
 use self::monitored_store::MonitoredStore;
-use self::objects::ObjectVerifier;
+use self::object_verifier::ObjectVerifier;
 use self::report::{HandOverError, HandOverProgress};
 use self::verify::VerifyError;
 use crate::api::builder::EngineBuilder;
 use crate::api::client::Client;
 use crate::api::losses::{Loss, LossSurvey};
-use crate::lifecycle::tier::read_only::CONCURRENT_PARTITIONS_MAX;
+use crate::lifecycle::tier::bucket_reader::CONCURRENT_PARTITIONS_MAX;
 use crate::lifecycle::tier::settings::Tier;
 
 /// The pause between checks while the hand-over makes no progress.

@@ -6,14 +6,14 @@ use corelog_format::gap_file_name;
 use corelog_shard::PartitionId;
 use corelog_storage::{ConsumerKey, TierError};
 
-use super::objects::ObjectVerifier;
+use super::object_verifier::ObjectVerifier;
 use super::report::HandOverError;
 use crate::api::client::Client;
 use crate::catalog::CatalogCopy;
 use crate::data_dir::{DirContents, read_file_prefix};
-use crate::lifecycle::tier::compare::{LogComparison, compare_logs};
+use crate::lifecycle::tier::log_comparison::{LogComparison, compare_logs};
 use crate::lifecycle::tier::local_log::LocalLog;
-use crate::lifecycle::tier::read_only::{is_unconfirmed, read_catalog, read_manifest};
+use crate::lifecycle::tier::bucket_reader::{is_unconfirmed, read_catalog, read_manifest};
 use crate::lifecycle::tier::settings::Tier;
 
 /// Why a check did not pass.

@@ -10,7 +10,7 @@ use corelog_storage::LossQuery;
 
 use super::survey::LossSurvey;
 use super::{AcceptError, Decision, Effective, Loss, LossId, LossState};
-use crate::lifecycle::decision::DecisionMarker;
+use crate::lifecycle::operator_decision::DecisionMarker;
 use crate::lifecycle::tier::bucket_check::block_on_until;
 
 type AcceptResult = Result<Effective, AcceptError>;

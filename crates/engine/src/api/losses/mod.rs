@@ -13,7 +13,7 @@
 mod accept;
 mod id;
 mod survey;
-mod tail;
+mod truncated_tail;
 
 pub use id::LossId;
 

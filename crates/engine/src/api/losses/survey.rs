@@ -19,7 +19,7 @@ use super::{Loss, LossId, LossState};
 use crate::api::client::Client;
 use crate::catalog::now_us;
 use crate::data_dir::{DataDir, DirContents, list};
-use crate::lifecycle::decision::DecisionMarker;
+use crate::lifecycle::operator_decision::DecisionMarker;
 use crate::lifecycle::tier::bucket_check::{BucketCheckError, block_on_until};
 use crate::limits::{BUSY_RETRY_DELAY, FOREVER};
 

@@ -51,10 +51,10 @@ fn the_format_document_matches_the_field_positions() {
         assert_documented(
             record,
             &[
-                (named::VERSION, "version"),
-                (named::NAME_LEN, "name_length"),
-                (named::RESERVED, "reserved"),
-                (named::CREATED_US, "created_us"),
+                (stream_or_group::VERSION, "version"),
+                (stream_or_group::NAME_LEN, "name_length"),
+                (stream_or_group::RESERVED, "reserved"),
+                (stream_or_group::CREATED_US, "created_us"),
             ],
         );
     }

@@ -421,6 +421,6 @@ impl Default for PartitionState {
 }
 
 #[cfg(test)]
-mod random;
+mod randomized_tests;
 #[cfg(test)]
 mod tests;

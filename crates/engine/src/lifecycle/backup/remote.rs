@@ -22,7 +22,7 @@ use futures_timer::Delay;
 use super::BackupError;
 use crate::catalog::PartitionEntry;
 use crate::data_dir::{create_dirs, read_file_prefix};
-use crate::lifecycle::copy::{Copier, INDEX_BYTES_MAX, to_io_error, write_new_file};
+use crate::lifecycle::backup_copier::{Copier, INDEX_BYTES_MAX, to_io_error, write_new_file};
 use crate::lifecycle::tier::download::{
     DownloadedSegment, Downloader, first_uncovered, segment_verifier,
 };

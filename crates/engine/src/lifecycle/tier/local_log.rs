@@ -14,7 +14,7 @@ use corelog_io::store::WHOLE_OBJECT_BYTES_MAX;
 use corelog_shard::PartitionId;
 use corelog_storage::MANIFEST_FILE;
 
-use super::batches::{batch_end, last_batch_in_file};
+use super::batch_search::{batch_end, last_batch_in_file};
 use crate::data_dir::{DataDir, list, read_file_prefix};
 use crate::lifecycle::journals;
 

@@ -8,8 +8,8 @@ use corelog_io::store::found;
 use corelog_shard::PartitionId;
 use corelog_storage::TierError;
 
-use super::batches::last_batch_in_object;
-use super::read_only::{is_manifest_unusable, preview_claim, try_map_concurrently};
+use super::batch_search::last_batch_in_object;
+use super::bucket_reader::{is_manifest_unusable, preview_claim, try_map_concurrently};
 use super::settings::Tier;
 use crate::groups::GroupId;
 use crate::topic::{PARTITIONS_MAX, TOPICS_MAX};

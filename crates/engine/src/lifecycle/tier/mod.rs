@@ -11,17 +11,17 @@
 //! | `bucket_reader`, `lost_catalog` | read a bucket, with or without its catalog |
 //! | `local_log`, `batch_search`, `log_comparison` | check whether a local log and the bucket's log have diverged |
 
-mod batches;
+mod batch_search;
 pub(crate) mod bucket_check;
-pub(crate) mod compare;
+pub(crate) mod log_comparison;
 pub(crate) mod download;
 pub(crate) mod local_log;
 mod lost_catalog;
-mod new_dir;
+mod new_data_dir;
 pub(super) mod owner_file;
-pub(crate) mod read_only;
+pub(crate) mod bucket_reader;
 pub(crate) mod restore;
-pub(crate) mod restrictions;
+pub(crate) mod deletion_restrictions;
 pub(crate) mod settings;
 pub(crate) mod take_over;
 pub(crate) mod worker;

@@ -13,7 +13,7 @@ use corelog_io::{IoError, IoOp};
 use rustix::rand::{GetRandomFlags, getrandom};
 
 use crate::data_dir::{DataDir, durable, read_file_prefix, sync_dir};
-use crate::lifecycle::copy::to_io_error;
+use crate::lifecycle::backup_copier::to_io_error;
 
 /// The name of a dummy entry in the file list of the bucket's catalog. It marks a catalog that was
 /// written by a copy of a data directory, before the operator confirmed that the copy replaces the

@@ -18,8 +18,8 @@ use corelog_shard::{PartitionId, ShardThread, Unavailable};
 use corelog_storage::{Snapshot, TierError, claim_partition, recorded_gaps, take_over};
 use futures_lite::future::block_on;
 
-use super::new_dir::{self, may_hold_messages};
-use super::read_only::{
+use super::new_data_dir::{self, may_hold_messages};
+use super::bucket_reader::{
     is_manifest_unusable, preview_claim, read_catalog, read_manifest, try_map_concurrently,
 };
 use super::settings::{Tier, is_embedder_file_name};
@@ -27,7 +27,7 @@ use super::{lost_catalog, owner_file};
 use crate::catalog::{CatalogCopy, CatalogError, CatalogModel, MergeSide, PartitionEntry, now_us};
 use crate::data_dir::lock::{DirLock, LockError};
 use crate::data_dir::{DataDir, durable, list};
-use crate::lifecycle::copy::to_io_error;
+use crate::lifecycle::backup_copier::to_io_error;
 use crate::lifecycle::error::OpenError;
 use crate::topic::STREAMS_MAX;
 
@@ -151,7 +151,7 @@ fn restore_into(path: &Path, tier: &Tier, access: BucketAccess) -> Result<Restor
     refuse_if_not_empty(&dir)?;
     let (remote, mut restored) = begin_restore(&dir, tier, access)?;
     let (catalog, store) = (CatalogCopy::from_remote(&remote.rows)?, &*tier.store);
-    new_dir::prepare_for_restore(&dir, tier)?;
+    new_data_dir::prepare_for_restore(&dir, tier)?;
     let streams = dir.root().join("streams");
     if streams.exists() {
         // Empty the directory instead of removing it, because it may be a mount point.
@@ -303,7 +303,7 @@ fn refuse_if_not_empty(dir: &DataDir) -> Result<(), RestoreError> {
         true => dir.journal_dir().exists() || may_hold_messages(&dir.root().join("streams"))?,
         false => list(dir.root())?.iter().any(|it| it.path() != dir.lock_path()),
     };
-    if is_used && !new_dir::is_new(dir)? {
+    if is_used && !new_data_dir::is_new(dir)? {
         Err(RestoreError::NotEmpty { path: dir.root().to_owned() })
     } else {
         Ok(())

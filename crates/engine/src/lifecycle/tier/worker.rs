@@ -1,11 +1,11 @@
 //! The thread that keeps the bucket's catalog up to date, and deletes the objects of deleted or
 //! purged partitions.
 
-mod claim;
-pub(crate) mod discard;
-mod files;
+mod owner_record;
+pub(crate) mod catalog_conflict;
+mod embedder_files;
 mod publisher;
-pub(crate) mod saved;
+pub(crate) mod saved_catalog;
 
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -20,7 +20,7 @@ use futures_lite::future::{block_on, or};
 use futures_timer::Delay;
 
 use super::settings::Tier;
-use super::{new_dir, owner_file};
+use super::{new_data_dir, owner_file};
 use crate::catalog::{
     CatalogError, CatalogHandle, CatalogJobQueue, CatalogQueueError, CatalogWriter,
     TierCatalogView, now_us,
@@ -28,7 +28,7 @@ use crate::catalog::{
 use crate::data_dir::DataDir;
 use crate::data_dir::volumes::Volumes;
 use crate::observe::Events;
-use files::FilesAtStartup;
+use embedder_files::FilesAtStartup;
 use publisher::CatalogPublisher;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -115,14 +115,14 @@ impl TierWorker {
                 catalog.set_tiered();
                 if !is_paused {
                     events.tier_not_configured();
-                    saved::discard(&dir);
+                    saved_catalog::discard(&dir);
                 }
             }
             return Ok(None);
         };
         catalog.set_tiered();
         let (jobs, catalog_change_count) = (catalog.jobs(), Arc::clone(&catalog.change_count));
-        let is_new = new_dir::mark_if_new(&dir, &catalog.model()).into();
+        let is_new = new_data_dir::mark_if_new(&dir, &catalog.model()).into();
         let (published_change_count, status) = Default::default();
         let state = Arc::new(WorkerState {
             tier,

@@ -1,11 +1,11 @@
 //! Tests of the ring executor.
 
-mod capacity;
+mod full_ring;
 mod epoll;
 mod io;
 mod tasks;
 mod timers;
-mod wakes;
+mod remote_wakes;
 
 use std::cell::Cell;
 use std::future::{Future, poll_fn};

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use super::{executor, park_until_woken, poll_once, run, spawn_joinable, yield_until_count};
 use crate::Polling;
-use crate::ring::{Executor, Options, local, sleep, spawn, yield_now};
+use crate::ring::{Executor, Options, local_state, sleep, spawn, yield_now};
 
 /// `crate::tests::timers` checks the order of longer sleeps, on every runtime.
 #[test]
@@ -25,7 +25,7 @@ fn ten_thousand_concurrent_sleeps_all_complete() {
         for ended in (0..10_000).map(start).collect::<Vec<_>>() {
             ended.await.expect("no panic");
         }
-        assert_eq!(local::expect_current().timers.len(), 1, "the test's own");
+        assert_eq!(local_state::expect_current().timers.len(), 1, "the test's own");
     });
 }
 
@@ -35,13 +35,13 @@ fn a_dropped_sleep_removes_its_timer() {
     executor.run(async {
         let mut far = Box::pin(sleep(Duration::from_secs(3600)));
         assert!(!poll_once(&mut far).await);
-        assert_eq!(local::expect_current().timers.len(), 1);
+        assert_eq!(local_state::expect_current().timers.len(), 1);
         drop(far);
-        assert_eq!(local::expect_current().timers.len(), 0);
+        assert_eq!(local_state::expect_current().timers.len(), 0);
         // A deadline beyond the clock's range never expires, and registers no timer.
         let mut never = Box::pin(sleep(Duration::MAX));
         assert!(!poll_once(&mut never).await);
-        assert_eq!(local::expect_current().timers.len(), 0);
+        assert_eq!(local_state::expect_current().timers.len(), 0);
     });
 }
 

@@ -3,7 +3,7 @@
 //! The appender makes the decisions and does no I/O. Each I/O operation runs as a separate task
 //! that is never cancelled, and calls [`Inner::run_driver`] when it completes.
 
-mod access;
+mod appender_access;
 mod fast_path;
 mod panic_guard;
 
@@ -16,7 +16,7 @@ use corelog_format::Mark;
 use corelog_io::task::then;
 use corelog_io::{BLOCK, Buf, Clock, File, IoError, Platform, Spawn, align_up};
 
-pub(super) use self::access::AppenderCell;
+pub(super) use self::appender_access::AppenderCell;
 pub(super) use self::panic_guard::PoisonOnPanic;
 use self::panic_guard::{AckPanicGuard, ClosePanicGuard};
 use super::Inner;

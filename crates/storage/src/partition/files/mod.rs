@@ -2,7 +2,7 @@
 
 mod audit;
 mod coverage;
-mod forks;
+mod history_forks;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -13,12 +13,12 @@ use corelog_format::tier::{Fork, RemoteSegment};
 use corelog_io::{IoError, Platform, Spawn};
 
 use super::checkpoint::CheckpointState;
-use super::host::PartitionHost;
+use super::control::PartitionHost;
 use crate::condition::Operation;
 use crate::dir::PartitionDir;
 use crate::read::{Gaps, LogView};
 use crate::tier::fetch::SegmentObject;
-use crate::tier::permit::{DeletionContext, DeletionDenial, DeletionPermit, DeletionReason};
+use crate::tier::deletion_permit::{DeletionContext, DeletionDenial, DeletionPermit, DeletionReason};
 use crate::tier::remote::DamageState;
 
 /// A [`LogView`] with access to the partition's directory and metadata files. It cannot append.

@@ -17,9 +17,9 @@ use corelog_io::Platform;
 use corelog_io::store::found;
 use corelog_io::task::join_all;
 
-use super::round::UploadRound;
-use crate::tier::permit::{DeletionPermit, DeletionReason};
-use crate::tier::salvage::{ObjectListing, upload_id};
+use super::upload_round::UploadRound;
+use crate::tier::deletion_permit::{DeletionPermit, DeletionReason};
+use crate::tier::manifest_rebuild::{ObjectListing, upload_id};
 use crate::tier::{CONCURRENT_DELETES, TierError, has_elapsed};
 
 /// The maximum number of objects that one round deletes.

@@ -3,13 +3,13 @@
 //! writes to the bucket (`upload_round`), and sealing and eviction (`local_job`).
 
 mod garbage;
-mod local;
+mod local_job;
 mod reconcile;
-mod refill;
-mod returned_files;
-mod round;
+mod upload_missing;
+mod reappeared_files;
+mod upload_round;
 mod state;
-mod unlisted;
+mod unlisted_objects;
 mod verify;
 
 use std::cell::{Cell, RefCell};
@@ -18,17 +18,17 @@ use std::time::Duration;
 
 use corelog_io::{Clock, Platform, Spawn};
 
-use self::round::PublisherState;
+use self::upload_round::PublisherState;
 use self::state::{BucketEnd, PartitionTieringState, START_TIMEOUT};
 use super::files::LogFiles;
-use super::host::BoxedTask;
+use super::control::BoxedTask;
 use super::repair::Repairer;
 use crate::condition::{Condition, Operation};
 use crate::dir::manifest_copy;
 use crate::notice::Notice;
 use crate::signal::run_with_deadline;
 use crate::tier::remote::RemoteLog;
-use crate::tier::salvage::fetch_manifest;
+use crate::tier::manifest_rebuild::fetch_manifest;
 use crate::tier::schedule::{TierJob, TieredPartition};
 use crate::tier::{BucketRole, Tier, TierError, TierStats, has_elapsed};
 

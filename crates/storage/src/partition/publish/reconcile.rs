@@ -8,15 +8,15 @@ use corelog_format::tier::{CATALOG_KEY, Fork, RemoteManifest, RemoteSegment, man
 use corelog_io::Platform;
 use corelog_io::store::found;
 
-use super::round::{StoredManifest, UploadRound, offsets_checksum_of, unknown_length_error};
+use super::upload_round::{StoredManifest, UploadRound, offsets_checksum_of, unknown_length_error};
 use crate::canary::{self, Canary};
 use crate::dir::manifest::{ManifestBounds, ManifestState};
 use crate::notice::Notice;
 use crate::partition::SealedSegment;
 use crate::read::ReaderKind;
 use crate::tier::TierError;
-use crate::tier::merge::{LocalLog, LocalSegment, merge, union};
-use crate::tier::salvage::{FetchedManifest, fetch_manifest, upload_id};
+use crate::tier::manifest_merge::{LocalLog, LocalSegment, merge, union};
+use crate::tier::manifest_rebuild::{FetchedManifest, fetch_manifest, upload_id};
 
 impl<P: Platform> UploadRound<'_, P> {
     /// Reads the manifest and adopts the segments that continue the log.

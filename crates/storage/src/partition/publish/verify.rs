@@ -8,7 +8,7 @@ use corelog_format::tier::RemoteSegment;
 use corelog_io::Platform;
 
 use super::Tiering;
-use super::round::{MAX_BYTES_PER_ROUND, MAX_SEGMENTS_PER_ROUND, UploadRound};
+use super::upload_round::{MAX_BYTES_PER_ROUND, MAX_SEGMENTS_PER_ROUND, UploadRound};
 use crate::canary::{self, Canary};
 use crate::notice::Notice;
 use crate::partition::SealedSegment;
@@ -17,7 +17,7 @@ use crate::repair_source::SourceError;
 use crate::segment::audit::SegmentAudit;
 use crate::segment::set::SealedInfo;
 use crate::tier::remote::DamageState;
-use crate::tier::salvage::ObjectListing;
+use crate::tier::manifest_rebuild::ObjectListing;
 use crate::tier::schedule::TierJob;
 use crate::tier::{TierError, has_elapsed};
 

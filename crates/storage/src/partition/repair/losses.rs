@@ -26,7 +26,7 @@ use crate::repair_source::SourceError;
 use crate::resources::scheduler::IoClass;
 use crate::segment::audit::{SegmentAudit, offsets_of};
 use crate::tier::remote::{DamageState, RemoteLog};
-use crate::tier::salvage::fetch_manifest;
+use crate::tier::manifest_rebuild::fetch_manifest;
 use crate::tier::{Tier, TierError};
 
 /// A search stops after the segment in which it reaches this many losses.

@@ -6,12 +6,12 @@
 //! Polls do not wait for the repair, but read from the other copy meanwhile. The `state` module
 //! makes the decisions, and this module does the I/O.
 
-mod accepted;
+mod accepted_losses;
 mod fallback;
 mod losses;
-mod missing;
+mod missing_messages;
 mod rebuild;
-mod records;
+mod damage_markers;
 mod source;
 mod state;
 

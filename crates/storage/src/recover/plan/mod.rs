@@ -1,9 +1,9 @@
 //! Turns the findings of a survey into recovery steps and a report. Nothing in this module performs
 //! I/O.
 
-pub(crate) mod change;
+pub(crate) mod closed_log_change;
 pub(super) mod directory;
-pub(super) mod end;
+pub(super) mod tail;
 pub(crate) mod replay;
 
 use corelog_format::Mark;

@@ -9,7 +9,7 @@ use corelog_io::{Clock, IoError, IoOp, Platform};
 use crate::config::Place;
 use crate::resources::Shared;
 use crate::signal::run_with_deadline;
-use crate::tier::{TierError, has_elapsed, salvage};
+use crate::tier::{TierError, has_elapsed, manifest_rebuild};
 
 /// How long recovery waits for the object store. After a timeout, other partitions fail at once for
 /// the same period.
@@ -27,7 +27,7 @@ pub(crate) async fn fetch_published_manifest<P: Platform>(
     if !has_elapsed(TIMEOUT, tier.last_recovery_timeout_us.get(), tier.now_us()) {
         return Err(failed(ErrorKind::TimedOut.into()));
     }
-    let fetch = salvage::fetch_manifest(&*tier.store, location.incarnation);
+    let fetch = manifest_rebuild::fetch_manifest(&*tier.store, location.incarnation);
     let Some(fetched) = run_with_deadline(tier.platform.clock().sleep(TIMEOUT), fetch).await else {
         tier.last_recovery_timeout_us.set(tier.now_us());
         return Err(failed(ErrorKind::TimedOut.into()));

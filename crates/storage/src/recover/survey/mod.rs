@@ -1,10 +1,10 @@
 //! Reads the contents of a partition's directory for recovery. Nothing in this module changes a
 //! file.
 
-mod altered;
+mod non_crash_damage;
 pub(super) mod bucket;
-pub(super) mod resync;
-mod superseded;
+pub(super) mod batch_search;
+mod superseded_batches;
 pub(super) mod torn;
 pub(super) mod walk;
 

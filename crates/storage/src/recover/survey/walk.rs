@@ -9,16 +9,16 @@ use corelog_format::{
 };
 use corelog_io::{BLOCK, File, IoError, Platform, align_down};
 
-use super::altered::Alteration;
-use super::resync::{self, BatchSearch, BatchSearchResult, EndBound, LaterFile};
-use super::{DirSurvey, altered};
+use super::non_crash_damage::Alteration;
+use super::batch_search::{self, BatchSearch, BatchSearchResult, EndBound, LaterFile};
+use super::{DirSurvey, non_crash_damage};
 use crate::canary::{self, Canary};
 use crate::config::LogConfig;
 use crate::dir::manifest::empty_segment_mark;
 use crate::dir::{DirReader, read_range};
-use crate::recover::bypassed;
+use crate::recover::journal_bypass;
 use crate::recover::plan::{DiskSpace, RecoveryContext};
-use crate::recover::table::{
+use crate::recover::decision_table::{
     DurabilityProof, FollowingData, RecoveryAction, RecoveryRule, StopPosition, TailFacts,
     WalkStopReason, find_rule,
 };
@@ -108,7 +108,7 @@ pub(in crate::recover) async fn walk_tail<P: Platform>(
             let later = dir.open(&survey.file_name(segment)).await?;
             walked
                 .later_files
-                .push(resync::search_later_file(later, dir.location.partition_id, segment).await?);
+                .push(batch_search::search_later_file(later, dir.location.partition_id, segment).await?);
         }
     }
     if let Some(file) = &file {
@@ -120,13 +120,13 @@ pub(in crate::recover) async fn walk_tail<P: Platform>(
     walked.possible_end = bounds.fold(walked.possible_end, EndBound::max_with);
     walked.bytes_read +=
         walked.remaining_files().map(|file| file.search_result.bytes_read).sum::<u64>();
-    if walked.stop != WalkStopReason::Unreadable && bypassed::proves_sync(journaled, &walked) {
+    if walked.stop != WalkStopReason::Unreadable && journal_bypass::proves_sync(journaled, &walked) {
         walked.proof = DurabilityProof::Synced;
-    } else if bypassed::is_replayable(journaled, &walked) {
+    } else if journal_bypass::is_replayable(journaled, &walked) {
         walked.proof = DurabilityProof::Journaled;
     }
     if walked.rule().action != RecoveryAction::NewSegment {
-        let alteration = Box::pin(altered::find_alteration(
+        let alteration = Box::pin(non_crash_damage::find_alteration(
             dir.location,
             config,
             survey,

@@ -1,12 +1,12 @@
 //! Appends: ordering, write sizes, write budgets and open files.
 
 mod active_files;
-mod append_poll;
-mod bounds;
+mod append_and_poll;
+mod resource_bounds;
 mod concurrent_tasks;
 mod large_offsets;
 mod options;
-mod order;
+mod sync_order;
 mod stable_end_offset;
 mod tail_lengths;
 mod write_budget;

@@ -1,10 +1,10 @@
 //! Disk errors, slow disks and panics.
 
-mod bad_reads;
-mod faults;
-mod faults_creation;
-mod faults_reads;
-mod faults_slow;
-mod faults_space;
+mod corrupted_reads;
+mod io_errors;
+mod partition_creation;
+mod read_errors;
+mod slow_io;
+mod resource_exhaustion;
 mod panics;
 mod timestamps_after_fault;

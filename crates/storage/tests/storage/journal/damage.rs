@@ -6,7 +6,7 @@ use corelog_io::sim::{Fault, Rng, Sim, errno};
 use corelog_io::{IoOp, align_down};
 use corelog_storage::{Ack, AppendError, From, OpenDamage, PollError};
 
-use super::shard::{JOURNAL_FILE, RING_BYTES, ShardSetup, TestShard};
+use super::test_shard::{JOURNAL_FILE, RING_BYTES, ShardSetup, TestShard};
 use crate::common::*;
 
 /// Kills the process, flips a bit in the journal at position `byte`, and restarts. Unlike a power

@@ -8,7 +8,7 @@ use corelog_io::sim::{Fault, Rng, Sim, errno};
 use corelog_io::{Clock, IoOp};
 use corelog_storage::{Ack, AdmittedBatch, AppendError, From, Position};
 
-use super::shard::{ShardSetup, TestShard, incarnation};
+use super::test_shard::{ShardSetup, TestShard, incarnation};
 use crate::common::*;
 
 const BATCHES: u64 = 40;

@@ -10,7 +10,7 @@ use corelog_io::IoOp;
 use corelog_io::sim::{Fault, Sim, errno};
 use corelog_storage::{Ack, AppendError, Condition, OpenDamage};
 
-use super::shard::{JOURNAL_FILE, PendingAppend, RING_BYTES, ShardSetup, TestShard, partition_dir};
+use super::test_shard::{JOURNAL_FILE, PendingAppend, RING_BYTES, ShardSetup, TestShard, partition_dir};
 use crate::common::{PARTITION, as_stored};
 
 fn is_poisoned(errors: &[AppendError]) -> bool {

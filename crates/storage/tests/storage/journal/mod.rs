@@ -1,10 +1,10 @@
 //! The shard's journal: which batches go through it, and how it handles each failure.
 
-pub(crate) mod bypassed;
+pub(crate) mod bypassed_batches;
 mod damage;
 mod exactly_once;
 mod faults;
-mod paths;
+mod write_paths;
 mod polls;
-mod shard;
+mod test_shard;
 mod snapshots;

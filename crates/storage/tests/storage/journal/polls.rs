@@ -7,7 +7,7 @@ use corelog_io::sim::{Fault, Sim};
 use corelog_io::{Clock, IoOp, Platform, Spawn};
 use corelog_storage::{Ack, From, PollQuery};
 
-use super::shard::{ShardSetup, TestShard};
+use super::test_shard::{ShardSetup, TestShard};
 use crate::common::*;
 
 /// The payload sizes of the three messages in a small batch.

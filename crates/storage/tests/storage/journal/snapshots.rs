@@ -5,7 +5,7 @@ use corelog_io::IoOp;
 use corelog_io::sim::{Fault, Sim, errno};
 use corelog_storage::{LogConfig, MANIFEST_FILE};
 
-use super::shard::ShardSetup;
+use super::test_shard::ShardSetup;
 use crate::common::{assert_same_batch, fill_and_kill, open};
 
 #[test]

@@ -1,10 +1,10 @@
 //! Polls: read-ahead, the cache, indexes and damage.
 
-mod batch_limit;
-mod concurrent_random;
+mod batch_size_limit;
+mod random_concurrent_polls;
 mod concurrent_reads;
 mod damaged_index;
-mod foreign_timestamps;
+mod imported_timestamps;
 mod held_buffers;
 mod many_readers;
 mod read_ahead;

@@ -18,7 +18,7 @@ use corelog_storage::{
 };
 use corelog_testkit::{campaign_part, campaign_size};
 
-use super::plan_kinds::{StartupMode, build_directory};
+use super::recovery_fixtures::{StartupMode, build_directory};
 use crate::common::*;
 
 #[derive(Debug, Clone, Copy, PartialEq)]

@@ -7,7 +7,7 @@ use corelog_io::sim::{Fault, Sim, errno};
 use corelog_io::{Clock, IoOp};
 use corelog_storage::{From, LogError, LossQuery, OnGap, Policy, Shared, SharedLimits};
 
-use super::plan_kinds::{BATCH_LEN, write_manifest, write_segment};
+use super::recovery_fixtures::{BATCH_LEN, write_manifest, write_segment};
 use crate::common::*;
 
 /// Opens the log, runs `work`, and cuts the power. Returns the number of damaged segments before

@@ -1,6 +1,6 @@
 //! Recovery after crashes and damage.
 
-mod altered;
+mod externally_altered_tail;
 mod crash_at_every_step;
 mod crashes;
 mod damage;
@@ -16,9 +16,9 @@ mod opening;
 mod opening_costs;
 mod opening_faults;
 mod opening_interrupted;
-mod plan_kinds;
+mod recovery_fixtures;
 mod recovery_table;
 mod regressions;
 mod reopening;
-mod resync_cost;
+mod batch_search_cost;
 mod skipped_damage;

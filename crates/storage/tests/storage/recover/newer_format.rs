@@ -6,7 +6,7 @@ use corelog_format::checksum::xxh3;
 use corelog_io::sim::Sim;
 use corelog_storage::{AdmittedBatch, From, OnGap, OpenError, Policy};
 
-use super::plan_kinds::{BATCH_LEN, write_manifest, write_segment};
+use super::recovery_fixtures::{BATCH_LEN, write_manifest, write_segment};
 use crate::common::*;
 
 /// Writes a segment with two batches in the current format and a third in the newer format. Returns

@@ -6,7 +6,7 @@ use corelog_io::sim::{Fault, Rng, Sim, errno};
 use corelog_io::{Clock, IoOp};
 use corelog_storage::{Ack, From, LogConfig, OpenError};
 
-use super::plan_kinds::build_directory;
+use super::recovery_fixtures::build_directory;
 use crate::common::*;
 
 /// Simulates several different power cuts, and runs `check` on the recovered log after each.

@@ -5,7 +5,7 @@ mod crashes;
 pub(crate) mod holes;
 mod regressions;
 mod repair;
-mod rules;
+mod append_and_visibility_rules;
 
 use bytes::Bytes;
 use corelog_io::sim::Sim;

@@ -1,7 +1,7 @@
 //! Shards on a simulated disk with limited IOPS and bandwidth. All times are virtual.
 
 mod journal;
-mod rolls;
+mod segment_rolls;
 mod scheduler;
 mod shards;
 mod timers;

@@ -1,20 +1,20 @@
 //! Tiered storage on the simulated disk and store.
 
-mod completeness;
+mod missing_object_reports;
 mod conditions;
 mod crashes;
 mod damage;
-mod failures;
-mod last_copy;
-mod objects;
+mod store_failures;
+mod last_intact_copy;
+mod object_repair;
 mod reads;
 mod regressions;
-mod rejoin;
+mod local_metadata_loss;
 mod repair;
 mod replica;
 mod retention;
 mod startup_deadline;
-mod unlisted;
+mod unlisted_objects;
 
 use std::cell::Cell;
 use std::rc::Rc;

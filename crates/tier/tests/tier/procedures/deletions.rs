@@ -10,7 +10,7 @@ use corelog::{Ack, BatchBuilder, Client, Message, Poll};
 use corelog_testkit::wait::until;
 use corelog_tier::{StoreError, StoreErrorKind};
 
-use super::gated::gated_tier;
+use super::fault_injection::gated_tier;
 use super::{
     OTHER_PARTITION, add_topic, bucket_checksums, copy_path, original_and_backup, run_offline,
     run_online, tier, try_take_over, upload_all, upload_and_restore,

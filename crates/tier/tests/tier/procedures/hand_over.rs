@@ -9,7 +9,7 @@ use corelog::{Ack, BatchBuilder, Message, PartitionId, Poll};
 use corelog_tier::{ObjectStore, StoreError, StoreErrorKind};
 use futures_lite::future::block_on;
 
-use super::gated::gated_tier;
+use super::fault_injection::gated_tier;
 use super::{TIMEOUT, consumer_key, copy_path, original_and_backup, tier, upload_all};
 use crate::support::{Fixture, P, create_orders, open_with_client};
 

@@ -2,13 +2,13 @@
 //! owner. A hand-over uploads all of the owner's data. A restore creates a data directory from the
 //! bucket, optionally without writing to the bucket (a drill).
 
-mod catalogs;
+mod take_over_catalogs;
 mod damage;
 mod deletions;
-mod drills;
-mod gated;
+mod restores;
+mod fault_injection;
 mod hand_over;
-mod logs;
+mod take_over_logs;
 mod outages;
 
 use std::collections::BTreeMap;

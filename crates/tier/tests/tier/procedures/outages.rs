@@ -10,7 +10,7 @@ use corelog::error::BackupError;
 use corelog::tier::{CatalogConflict, OnDivergence, hand_over, restore, take_over};
 use corelog_tier::{StoreError, StoreErrorKind};
 
-use super::gated::{gated_tier, tier_losing_responses};
+use super::fault_injection::{gated_tier, tier_losing_responses};
 use super::{TIMEOUT, add_topic, original_and_backup, run_offline, run_online};
 use crate::support::{
     P, assert_messages, open_with_client, tier_status, until_published, until_status,

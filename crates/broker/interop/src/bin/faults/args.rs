@@ -6,9 +6,9 @@ use std::time::SystemTime;
 use corelog_interop::program;
 
 use crate::fault::{Fault, SCENARIOS, TRANSIENT};
-use crate::ledger::LOST_BATCH;
-use crate::matrix::{self, DamageCase};
-use crate::remedy::UNREPAIRED;
+use crate::partition_model::LOST_BATCH;
+use crate::damage_matrix::{self, DamageCase};
+use crate::damage_recovery::UNREPAIRED;
 
 pub const USAGE: &str = "\
 Usage: faults [OPTIONS] [FAULTS [SEED]], with CORELOG_BROKER as scripts/cluster-faults.sh sets it
@@ -68,7 +68,7 @@ impl Args {
             None => args.kinds = [TRANSIENT, SCENARIOS].concat(),
         }
         if args.cases.is_empty() {
-            args.cases = matrix::cases();
+            args.cases = damage_matrix::cases();
         }
         args.kinds.retain(|(fault, _)| args.has_disks || !fault.needs_disks());
         args.faults = numbers.first().map_or(500, |&faults| faults as usize);
@@ -91,7 +91,7 @@ impl Args {
         } else if let Some(kind) = kinds.find(|(fault, _)| format!("{fault:?}") == name) {
             self.kinds.push(*kind);
         } else {
-            self.cases.push(matrix::cases().into_iter().find(|case| case.to_string() == name)?);
+            self.cases.push(damage_matrix::cases().into_iter().find(|case| case.to_string() == name)?);
             self.kinds.push((Fault::Damage, 1));
         }
         Some(())

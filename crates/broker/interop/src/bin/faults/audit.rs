@@ -4,7 +4,7 @@
 use corelog_interop::{Endpoint, PASSWORD, USER, id};
 use iggy::prelude::*;
 
-use crate::churn::CatalogModel;
+use crate::catalog_churn::CatalogModel;
 use crate::session::{HELD_BACK_PARTITION, PARTITIONS, RoundState, STREAM};
 use crate::traffic::{PLAIN_CONSUMER, READER, contents, poll};
 

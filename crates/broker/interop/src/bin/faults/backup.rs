@@ -14,7 +14,7 @@ use crate::network::Link;
 use crate::session::{
     HELD_BACK_PARTITION, PARTITIONS, RECOVERY_TIMEOUT, RoundState, partition_directory,
 };
-use crate::{disk, logs, matrix, volumes};
+use crate::{disk, segment_files, damage_matrix, volumes};
 
 /// Restarts a node with an empty `streams/`, and backs it up twice: while it copies its partitions
 /// from the peers, and when it is ready. The first backup may fail. A backup that succeeds must
@@ -88,8 +88,8 @@ impl Backup {
             Err(why) => return Err(why),
             Ok(_) => {
                 for (at, end) in self.end_offsets.into_iter().enumerate() {
-                    let log = logs::log(&self.path.join(partition_directory(at)), 0);
-                    let (batches, required) = (logs::batches(&log), self.required_ends[at]);
+                    let log = segment_files::log(&self.path.join(partition_directory(at)), 0);
+                    let (batches, required) = (segment_files::batches(&log), self.required_ends[at]);
                     let offsets = batches.iter().flat_map(|batch| batch.offsets.clone());
                     let held = offsets.filter(|&offset| offset < required).count() as u64;
                     if held < required {
@@ -107,7 +107,7 @@ impl Backup {
                 }
             }
         }
-        matrix::remove(&self.path);
+        damage_matrix::remove(&self.path);
         Ok(())
     }
 }

@@ -12,10 +12,10 @@ use corelog_io::sim::Rng;
 
 use crate::disk::run;
 use crate::harness::{Harness, ProcessState};
-use crate::logs::{self, ENTRY_LOG};
-use crate::matrix::{self, Damage, DamageCase};
+use crate::segment_files::{self, ENTRY_LOG};
+use crate::damage_matrix::{self, Damage, DamageCase};
 use crate::random::RngExt;
-use crate::remedy::{UNREPAIRED, recover};
+use crate::damage_recovery::{UNREPAIRED, recover};
 use crate::session::{HELD_BACK_PARTITION, PARTITIONS, partition_directory};
 
 /// Applies the next case of the matrix for which some node has a file.
@@ -58,7 +58,7 @@ fn apply(
         harness.signal(&[node], ProcessState::Frozen)?;
         // Let writes in flight complete.
         sleep(Duration::from_millis(100));
-        matrix::remove(&older);
+        damage_matrix::remove(&older);
         let copied = copy(path, &older);
         harness.revive(node, true)?;
         if copied.is_err() {
@@ -75,16 +75,16 @@ fn apply(
     // it lacks acknowledged entries. Wait until the other nodes have a leader before damaging it.
     harness.check_service()?;
     harness.is_damaged[node] = true;
-    let position = matrix::pick_used_byte(path, random);
+    let position = damage_matrix::pick_used_byte(path, random);
     harness
         .log(&format!("  damaged; byte {position:?} of {:?}", path.metadata().map(|it| it.len())));
     let applied = match case.damage {
-        Damage::Lost => matrix::remove(path),
-        Damage::Flipped => position.and_then(|at| matrix::flip_bit(path, at, random)),
+        Damage::Lost => damage_matrix::remove(path),
+        Damage::Flipped => position.and_then(|at| damage_matrix::flip_bit(path, at, random)),
         Damage::Truncated => position.map(|len| {
             File::options().write(true).open(path).unwrap().set_len(len as u64).unwrap();
         }),
-        Damage::Older => matrix::remove(path).map(|()| drop(copy(&older, path).unwrap())),
+        Damage::Older => damage_matrix::remove(path).map(|()| drop(copy(&older, path).unwrap())),
     };
     harness.disks.get(node).map(|disk| disk.sync()).transpose()?;
     harness.revive(node, !random.once_in(4))?;
@@ -126,7 +126,7 @@ pub fn inject_bit_rot(
         random.shuffle(&mut batches);
         for (path, batch) in batches {
             let byte = random.within(batch.bytes);
-            if matrix::flip_bit(&path, byte, random).is_some() {
+            if damage_matrix::flip_bit(&path, byte, random).is_some() {
                 harness.log(&format!("  {:?}: byte {byte} of {}", batch.offsets, path.display()));
                 harness.shared.add_to_counter("batches with a flipped bit", 1);
                 taken.push(batch.offsets);
@@ -162,16 +162,16 @@ pub fn damage_voter(harness: &mut Harness, voter: usize, random: &mut Rng) -> Re
     // Prefer to damage the first batch. The voter then loses all of the new entries, so Raft's
     // comparison of logs would not keep it from voting for a lagging node.
     let batch = if random.once_in(3) { random.pick(&sent) } else { sent[0] };
-    let segments = logs::files(&harness.cluster.nodes[voter].data.join(ENTRY_LOG), "log");
+    let segments = segment_files::files(&harness.cluster.nodes[voter].data.join(ENTRY_LOG), "log");
     let found = segments.iter().rev().find_map(|path| {
         let bytes = fs::read(path).unwrap();
-        let used = &bytes[..logs::batches(&bytes).last()?.bytes.end];
+        let used = &bytes[..segment_files::batches(&bytes).last()?.bytes.end];
         Some((path, used.windows(8).rposition(|it| it == batch.number.to_le_bytes())?))
     });
     // A node that was catching up may have received the batch in a snapshot.
     if let Some((path, byte)) = found {
         harness.log(&format!("  byte {byte} of {}", path.display()));
-        harness.is_damaged[voter] = matrix::flip_bit(path, byte, random).is_some();
+        harness.is_damaged[voter] = damage_matrix::flip_bit(path, byte, random).is_some();
         harness.shared.add_to_counter("entries with a flipped bit", 1);
     }
     lagging.iter().chain([&voter]).try_for_each(|&node| harness.revive(node, true))?;
@@ -185,10 +185,10 @@ pub fn damage_voter(harness: &mut Harness, voter: usize, random: &mut Rng) -> Re
 }
 
 /// The batches in a partition's local segments.
-fn stored_batches(partition: &Path) -> Vec<(PathBuf, logs::StoredBatch)> {
+fn stored_batches(partition: &Path) -> Vec<(PathBuf, segment_files::StoredBatch)> {
     let of = |path: PathBuf| {
-        let batches = logs::batches(&fs::read(&path).unwrap_or_default());
+        let batches = segment_files::batches(&fs::read(&path).unwrap_or_default());
         batches.into_iter().map(move |batch| (path.clone(), batch))
     };
-    logs::files(partition, "log").into_iter().flat_map(of).collect()
+    segment_files::files(partition, "log").into_iter().flat_map(of).collect()
 }

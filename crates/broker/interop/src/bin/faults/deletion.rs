@@ -9,9 +9,9 @@ use corelog_io::sim::Rng;
 use iggy::prelude::*;
 
 use crate::harness::{Harness, ProcessState};
-use crate::logs;
+use crate::segment_files;
 use crate::random::RngExt;
-use crate::scratch::{BATCH_BYTES, MIB, ScratchStream, TOPIC};
+use crate::scratch_stream::{BATCH_BYTES, MIB, ScratchStream, TOPIC};
 
 /// The grace period before an object is deleted. It is longer than a node runs between its
 /// restarts.
@@ -65,9 +65,9 @@ pub fn restart_during_grace(harness: &mut Harness, random: &mut Rng) -> Result<(
     };
     let partition = harness.cluster.nodes[node].data.join(&stream.directory);
     let object = wait_for("an evicted segment", DELETION_TIMEOUT, || {
-        let prefix = logs::bucket_prefix(&partition, harness.buckets[node].as_ref()?)?;
+        let prefix = segment_files::bucket_prefix(&partition, harness.buckets[node].as_ref()?)?;
         let is_evicted = !partition.join(format!("{:020}.log", 0)).exists();
-        logs::files(&prefix, "log").into_iter().next().filter(|_| is_evicted)
+        segment_files::files(&prefix, "log").into_iter().next().filter(|_| is_evicted)
     })?;
     harness.cluster.nodes[node].args.push(format!("--tier-delete-after={}s", GRACE.as_secs()));
     restart(harness, random)?;

@@ -9,7 +9,7 @@ use std::process::Command;
 use corelog_io::sim::Rng;
 use corelog_testkit::block::BlockDevice;
 
-use crate::cache::{CachedImage, DEVICE_BYTES, SECTOR};
+use crate::disk_write_cache::{CachedImage, DEVICE_BYTES, SECTOR};
 
 /// The environment variable that is set once the program runs in its own mount namespace.
 const IN_NAMESPACE_VARIABLE: &str = "CORELOG_FAULTS_APART";

@@ -13,7 +13,7 @@ use crate::backup::{self, Backup};
 use crate::clock::YEAR;
 use crate::harness::{Harness, ProcessState, SNAPSHOT_RECEIVED, SNAPSHOT_STARTED};
 use crate::network::Link;
-use crate::operator::Retention;
+use crate::operator_client::Retention;
 use crate::random::RngExt;
 use crate::{damage, deletion, retention, volumes};
 

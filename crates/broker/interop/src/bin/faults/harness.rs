@@ -17,9 +17,9 @@ use crate::args::Args;
 use crate::backup::Backup;
 use crate::clock::{self, Clock};
 use crate::disk::Disk;
-use crate::matrix::{self, DamageCase};
+use crate::damage_matrix::{self, DamageCase};
 use crate::network::{Link, Network};
-use crate::operator::{Operator, Retention};
+use crate::operator_client::{Operator, Retention};
 use crate::random::RngExt;
 use crate::session::{RECOVERY_TIMEOUT, RetryPolicy, RoundState, Session};
 
@@ -377,8 +377,8 @@ impl Harness {
         let id = self.network.state().ids[node];
         let address = self.cluster.nodes[node].advertised.clone();
         self.halt(&[node], ProcessState::Dead)?;
-        matrix::remove(&self.cluster.nodes[node].data);
-        self.buckets[node].as_deref().and_then(matrix::remove);
+        damage_matrix::remove(&self.cluster.nodes[node].data);
+        self.buckets[node].as_deref().and_then(damage_matrix::remove);
         self.revive(node, true)?;
         self.cluster.nodes[node].await_listening()?;
         let (old, others) =

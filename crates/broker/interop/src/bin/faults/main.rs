@@ -27,24 +27,24 @@ mod args;
 mod audit;
 mod backup;
 mod batch;
-mod cache;
-mod churn;
+mod disk_write_cache;
+mod catalog_churn;
 mod clock;
 mod damage;
 mod deletion;
 mod disk;
 mod fault;
 mod harness;
-mod ledger;
-mod logs;
-mod matrix;
+mod partition_model;
+mod segment_files;
+mod damage_matrix;
 mod network;
-mod operator;
+mod operator_client;
 mod random;
-mod remedy;
+mod damage_recovery;
 mod retention;
 mod round;
-mod scratch;
+mod scratch_stream;
 mod session;
 mod traffic;
 mod volumes;
@@ -85,7 +85,7 @@ fn main() -> ExitCode {
     for (what, count) in counters {
         println!("{count:12}  {what}");
     }
-    violations.sort_by_key(|what| !what.starts_with(ledger::LOST_BATCH));
+    violations.sort_by_key(|what| !what.starts_with(partition_model::LOST_BATCH));
     for what in violations.iter().take(10) {
         println!("violation: {what}");
     }

@@ -9,9 +9,9 @@ use corelog_interop::wait_for;
 
 use crate::clock::YEAR;
 use crate::harness::Harness;
-use crate::ledger::LOST_BATCH;
+use crate::partition_model::LOST_BATCH;
 use crate::network::Link;
-use crate::operator::{Retention, SHORT_EXPIRY};
+use crate::operator_client::{Retention, SHORT_EXPIRY};
 use crate::session::{EXPIRING_PARTITION, HELD_BACK_PARTITION};
 
 /// Enough time for a node to seal and delete a segment that it considers expired.

@@ -13,18 +13,18 @@ use iggy::prelude::*;
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
 
-use crate::churn::{self, CatalogModel};
+use crate::catalog_churn::{self, CatalogModel};
 use crate::fault::Fault;
 use crate::harness::{
     Harness, NODE_SUSPECT_EVENT, ProcessState, SNAPSHOT_RECEIVED, SNAPSHOT_STARTED,
 };
-use crate::operator::Retention;
+use crate::operator_client::Retention;
 use crate::random::RngExt;
 use crate::session::{
     self, EXPIRING_PARTITION, HELD_BACK_PARTITION, RECOVERY_TIMEOUT, RetryPolicy, RoundState,
     Session,
 };
-use crate::{Args, audit, disk, logs, traffic};
+use crate::{Args, audit, disk, segment_files, traffic};
 
 /// After healing, some producer must get an acknowledgement within this time.
 const RESUME_TIMEOUT: Duration = Duration::from_secs(30);
@@ -51,7 +51,7 @@ impl Round<'_> {
         let token = self.block_on_with_timeout("creating the topics", async {
             let client = endpoint.login(USER, PASSWORD).await?;
             traffic::create(&client).await?;
-            client.create_stream(churn::STREAM).await?;
+            client.create_stream(catalog_churn::STREAM).await?;
             client.create_personal_access_token("faults", IggyExpiry::NeverExpire).await
         })?;
         self.shared.token.get_or_init(|| token.token.to_string());
@@ -122,7 +122,7 @@ impl Round<'_> {
             runtime.spawn(traffic::consume_in_group(session("member 0", SdkDefault), "persisted")),
             runtime.spawn(traffic::consume_in_group(session("member 1", FailFast), "persisted")),
         ];
-        (clients, runtime.spawn(churn::run(session("churn", FailFast))))
+        (clients, runtime.spawn(catalog_churn::run(session("churn", FailFast))))
     }
 
     fn run_episode(
@@ -195,7 +195,7 @@ impl Round<'_> {
         let stores: Vec<_> = copies.iter().map(|copy| copy.data.as_path()).collect();
         self.shared.add_to_counter(
             "log bytes equal on all nodes",
-            logs::compare(&stores, &starts.into())?,
+            segment_files::compare(&stores, &starts.into())?,
         );
         for (node, mut copy) in copies.into_iter().enumerate() {
             copy.spawn(&[]);

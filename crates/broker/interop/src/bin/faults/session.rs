@@ -12,7 +12,7 @@ use corelog_io::sim::Rng;
 use iggy::prelude::*;
 use tokio::time::{sleep, timeout};
 
-use crate::ledger::Ledger;
+use crate::partition_model::Ledger;
 use crate::random::RngExt;
 
 /// The stream whose topics exist for the whole round, and their partitions.

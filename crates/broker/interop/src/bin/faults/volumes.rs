@@ -11,13 +11,13 @@ use corelog_io::sim::Rng;
 
 use crate::disk::{Disk, run};
 use crate::harness::{Harness, ProcessState};
-use crate::ledger::LOST_BATCH;
+use crate::partition_model::LOST_BATCH;
 use crate::network::Link;
 use crate::random::RngExt;
-use crate::remedy::recover;
-use crate::scratch::ScratchStream;
+use crate::damage_recovery::recover;
+use crate::scratch_stream::ScratchStream;
 use crate::session::{HELD_BACK_PARTITION, partition_directory};
-use crate::{logs, matrix};
+use crate::{segment_files, damage_matrix};
 
 const DETECTION_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long to wait for a node to apply an entry where the test continues even if it does not.
@@ -38,7 +38,7 @@ pub fn empty_streams(harness: &mut Harness, random: &mut Rng) -> Result<(), Stri
         // Skip tiered nodes, whose missing segments may be in the bucket.
         let mut kept = (0..HELD_BACK_PARTITION).filter(|_| harness.buckets[node].is_none());
         if let Some(path) =
-            kept.find_map(|at| logs::segment_after_hole(&data.join(partition_directory(at))))
+            kept.find_map(|at| segment_files::segment_after_hole(&data.join(partition_directory(at))))
         {
             return Err(format!("node {node} is ready with a hole before {}", path.display()));
         }
@@ -55,7 +55,7 @@ pub fn restart_with_streams(
 ) -> Result<(), String> {
     let streams = harness.cluster.nodes[node].data.join("streams");
     harness.halt(&[node], random.pick(&[ProcessState::Dead, ProcessState::Stopping]))?;
-    matrix::remove(&streams);
+    damage_matrix::remove(&streams);
     if let Some(volume) = volume {
         fs::rename(volume, streams).unwrap();
     }
@@ -106,8 +106,8 @@ fn kill_with_unreplicated_batch(
         harness.set_links(leader, Link::Closed);
         let is_acknowledged = stream.send_once(harness, LARGE_BYTES);
         harness.halt(&[leader], ProcessState::Dead)?;
-        let log = logs::log(&harness.cluster.nodes[leader].data.join(&stream.directory), 0);
-        let last_bytes = logs::batches(&log).last().map_or(0, |last| last.bytes.len() as u64);
+        let log = segment_files::log(&harness.cluster.nodes[leader].data.join(&stream.directory), 0);
+        let last_bytes = segment_files::batches(&log).last().map_or(0, |last| last.bytes.len() as u64);
         if !is_acknowledged && last_bytes > LARGE_BYTES {
             return Ok(leader);
         }
@@ -219,7 +219,7 @@ pub fn full_volume(harness: &mut Harness, node: usize, random: &mut Rng) -> Resu
     relocate(&moved, &streams)?;
     harness.disks[node].sync()?;
     drop(volume);
-    matrix::remove(&point.with_extension("img"));
+    damage_matrix::remove(&point.with_extension("img"));
     result.and(harness.revive(node, true))
 }
 

@@ -8,8 +8,8 @@ use std::process::{Child, ChildStdout, Command, Stdio};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::shape::{HEADER, Shape};
-use crate::window::{LoadClient, Measurement, WindowLimit, measure};
+use crate::workload::{HEADER, Shape};
+use crate::measurement::{LoadClient, Measurement, WindowLimit, measure};
 
 /// The first argument, which makes this program run as a baseline server.
 pub const SERVE: &str = "--serve";

@@ -5,8 +5,8 @@ use iggy::prelude::*;
 
 use crate::Args;
 use crate::baseline::BaselineServer;
-use crate::shape::{self, Activity, PAYLOAD, Shape};
-use crate::window::{LoadClient, Measurement, measure};
+use crate::workload::{self, Activity, PAYLOAD, Shape};
+use crate::measurement::{LoadClient, Measurement, measure};
 
 /// The bytes that are stored for consumers to poll. This exceeds all of the broker's caches.
 const STORED_BYTES: u64 = 2_000_000_000;
@@ -51,7 +51,7 @@ impl Client {
             shape,
             stream: id(&format!("stream-{number}")),
             topic: id("topic"),
-            messages: shape::messages(number, shape.stored_batch),
+            messages: workload::messages(number, shape.stored_batch),
             next: 0,
             begin: 0,
             end: u64::MAX,
@@ -77,7 +77,7 @@ impl Client {
     async fn poll(&mut self) {
         let polled = self.poll_from(self.next).await;
         if self.checks_replies {
-            shape::check(&polled, self.next, self.number, self.shape.stored_batch);
+            workload::check(&polled, self.next, self.number, self.shape.stored_batch);
         }
         assert_eq!(polled.messages.len(), self.shape.batch as usize, "at {}", self.next);
         self.next += u64::from(self.shape.batch);
@@ -101,7 +101,7 @@ impl Client {
         for batch in (0..batches).step_by((batches as usize / 16).max(1)) {
             let offset = batch * u64::from(self.shape.batch);
             let polled = self.poll_from(offset).await;
-            shape::check(&polled, offset, self.number, self.shape.batch);
+            workload::check(&polled, offset, self.number, self.shape.batch);
             assert_eq!(polled.messages.len(), self.shape.batch as usize, "at {offset}");
         }
     }

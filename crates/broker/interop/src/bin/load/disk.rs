@@ -12,7 +12,7 @@ use tokio::time::{sleep, sleep_until};
 
 use crate::Args;
 use crate::clients::start_broker;
-use crate::shape::{self, PAYLOAD};
+use crate::workload::{self, PAYLOAD};
 
 /// A workload's name is `PRODUCERSxMESSAGES/PARTITIONS`, optionally followed by `@SENDS_PER_SECOND`
 /// or by `+`. A `+` adds two latency probes on other topics: one makes durable sends, and one polls
@@ -109,7 +109,7 @@ async fn measure(mut broker: Broker, load: Load, time: Duration) -> String {
         client.create_topic(&stream, topic, &options).await.unwrap();
     }
     if load.has_probes {
-        let mut messages = shape::messages(0, 100);
+        let mut messages = workload::messages(0, 100);
         for _ in 0..COLD_BATCHES {
             send(&client, "cold", 0, &mut messages).await;
         }
@@ -167,7 +167,7 @@ async fn produce(
     load: Load,
     times: RunTimes,
 ) -> (IggyClient, u32, Histogram<u64>) {
-    let mut messages = shape::messages(number as usize, load.batch);
+    let mut messages = workload::messages(number as usize, load.batch);
     let (mut sends, mut latencies) = (0, Histogram::new(3).unwrap());
     while Instant::now() < times.end {
         let due =
@@ -184,7 +184,7 @@ async fn produce(
 
 async fn probe([sender, poller]: [IggyClient; 2], times: RunTimes) -> String {
     let [mut sends, mut polls] = [(); 2].map(|()| Histogram::new(3).unwrap());
-    let (mut message, consumer) = (shape::messages(0, 1), Consumer::new(id("me")));
+    let (mut message, consumer) = (workload::messages(0, 1), Consumer::new(id("me")));
     sleep_until(times.half.into()).await;
     for batch in (0..COLD_BATCHES).rev().take_while(|_| Instant::now() < times.end) {
         let poll = async {

@@ -18,15 +18,15 @@ mod baseline;
 mod clients;
 mod disk;
 mod report;
-mod shape;
-mod storm;
-mod window;
+mod workload;
+mod login_storm;
+mod measurement;
 
 use std::time::Duration;
 
 use corelog_interop::{Transport, program};
 use report::Row;
-use shape::{SHAPES, Shape};
+use workload::{SHAPES, Shape};
 
 const USAGE: &str = "\
 Usage: load [OPTIONS], with CORELOG_BROKER as scripts/load.sh sets it
@@ -48,7 +48,7 @@ Usage: load [OPTIONS], with CORELOG_BROKER as scripts/load.sh sets it
 struct Args {
     broker: String,
     rounds: usize,
-    limit: window::WindowLimit,
+    limit: measurement::WindowLimit,
     shapes: Vec<String>,
     shards: usize,
     cache: Option<String>,
@@ -85,7 +85,7 @@ fn main() {
         runtime.block_on(disk::run(&args));
     } else if !args.is_storm {
         runtime.block_on(run(&args));
-    } else if !runtime.block_on(storm::run(&args)) {
+    } else if !runtime.block_on(login_storm::run(&args)) {
         std::process::exit(1);
     }
 }
@@ -135,7 +135,7 @@ fn parse(words: Vec<String>) -> Result<Args, String> {
     let mut args = Args {
         broker: program("CORELOG_BROKER"),
         rounds: 3,
-        limit: window::WindowLimit { bytes: 1_000_000_000, time: Duration::from_secs(4) },
+        limit: measurement::WindowLimit { bytes: 1_000_000_000, time: Duration::from_secs(4) },
         shapes: Vec::new(),
         shards: 2,
         cache: None,

@@ -2,8 +2,8 @@
 
 use serde_json::{Value, json};
 
-use crate::shape::Shape;
-use crate::window::Measurement;
+use crate::workload::Shape;
+use crate::measurement::Measurement;
 
 /// The results of one workload: for each server, one measurement per round.
 pub struct Row {
@@ -133,5 +133,5 @@ pub fn json(rows: &[Row]) -> String {
         })
     };
     let shapes: Vec<Value> = rows.iter().map(row).collect();
-    json!({ "schema": 1, "payload_bytes": crate::shape::PAYLOAD, "shapes": shapes }).to_string()
+    json!({ "schema": 1, "payload_bytes": crate::workload::PAYLOAD, "shapes": shapes }).to_string()
 }

@@ -7,11 +7,11 @@ use corelog_io::store::{StoreErrorKind, Version};
 use corelog_storage::TierError;
 
 use super::report::{Divergence, TakeOverError};
-use super::survey::PartitionCopies;
+use super::initial_state::PartitionCopies;
 use super::{OnDivergence, WRITE_ATTEMPTS_MAX};
-use crate::lifecycle::tier::compare::{LogComparison, compare_logs};
+use crate::lifecycle::tier::log_comparison::{LogComparison, compare_logs};
 use crate::lifecycle::tier::local_log::LocalLog;
-use crate::lifecycle::tier::read_only::{StoredObject, preview_claim, read_manifest};
+use crate::lifecycle::tier::bucket_reader::{StoredObject, preview_claim, read_manifest};
 use crate::lifecycle::tier::settings::Tier;
 
 /// A partition's manifest in the bucket, compared with the local log.

@@ -18,8 +18,8 @@ use corelog_storage::MANIFEST_FILE;
 use crate::catalog::PartitionEntry;
 use crate::data_dir::durable::{self, rename};
 use crate::data_dir::{DataDir, create_dirs, read_file_prefix, sync_dir};
-use crate::lifecycle::copy::{to_io_error, write_new_file};
-use crate::lifecycle::tier::compare::LogComparison;
+use crate::lifecycle::backup_copier::{to_io_error, write_new_file};
+use crate::lifecycle::tier::log_comparison::LogComparison;
 use crate::lifecycle::tier::local_log::LocalLog;
 use crate::lifecycle::tier::restore::partition_files;
 

@@ -13,7 +13,7 @@ mod claim;
 pub(super) mod files;
 mod plan;
 pub(crate) mod report;
-mod survey;
+mod initial_state;
 
 use std::path::Path;
 

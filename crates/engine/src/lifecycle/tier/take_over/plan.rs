@@ -12,16 +12,16 @@ use corelog_storage::recorded_gaps;
 use super::claim::ManifestClaim;
 use super::files;
 use super::report::{Adjustment, TakeOverError, TakenOver};
-use super::survey::TakeOverSurvey;
+use super::initial_state::TakeOverSurvey;
 use super::{OnDivergence, Precedence};
 use crate::catalog::{
     CatalogCopy, CatalogModel, EndedIncarnation, MergeSide, MergedCatalog, PartitionEntry, now_us,
 };
 use crate::data_dir::{DataDir, DirContents, read_file_prefix};
 use crate::groups::GroupId;
-use crate::lifecycle::tier::compare::LogComparison;
+use crate::lifecycle::tier::log_comparison::LogComparison;
 use crate::lifecycle::tier::local_log::LocalLog;
-use crate::lifecycle::tier::read_only::{is_manifest_unusable, try_map_concurrently};
+use crate::lifecycle::tier::bucket_reader::{is_manifest_unusable, try_map_concurrently};
 use crate::lifecycle::tier::settings::{Tier, is_embedder_file_name};
 
 pub(super) struct TakeOverPlan<'a> {

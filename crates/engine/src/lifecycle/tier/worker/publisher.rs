@@ -11,11 +11,11 @@ use corelog_format::tier::{
 };
 use corelog_storage::{Bucket, TierError};
 
-use super::discard::{self, CatalogConflict};
-use super::files::{FileVersions, FilesAtStartup};
-use super::{POLL_INTERVAL, WorkerState, saved};
+use super::catalog_conflict::{self, CatalogConflict};
+use super::embedder_files::{FileVersions, FilesAtStartup};
+use super::{POLL_INTERVAL, WorkerState, saved_catalog};
 use crate::catalog::{OwnerClaim, TierCatalogView, now_us};
-use crate::lifecycle::tier::new_dir;
+use crate::lifecycle::tier::new_data_dir;
 use crate::lifecycle::tier::owner_file::{self, UNCONFIRMED_FILE};
 
 /// How often an unchanged catalog is read from the bucket, to detect its loss or a restore by
@@ -107,10 +107,10 @@ impl<'a> CatalogPublisher<'a> {
         let examined =
             self.bucket.examine(&view.catalog.partitions, self.generation, is_forced).await;
         let stored = examined.inspect_err(|_| state.request_publication())?;
-        new_dir::remove_marker(&state.dir)?;
+        new_data_dir::remove_marker(&state.dir)?;
         state.is_new.store(false, Ordering::Relaxed);
         state.status().needs_restore = false;
-        let saved = saved::load(&state.dir).map(|saved| saved.catalog);
+        let saved = saved_catalog::load(&state.dir).map(|saved| saved.catalog);
         let is_lost = stored.0.as_ref().map_or(owner.is_claimed, |stored| {
             let is_later =
                 |it: &RemoteCatalog| it.owner == owner.id && it.sequence > stored.sequence;
@@ -155,7 +155,7 @@ impl<'a> CatalogPublisher<'a> {
         // Remove the files with which the operator approved a claim or a discard, so that they do
         // not apply to a later loss of the bucket's catalog or to a later conflict.
         owner_file::remove(&state.dir, CLAIM_MARKER)?;
-        discard::clear_conflict(&state.dir)?;
+        catalog_conflict::clear_conflict(&state.dir)?;
         self.last_checked = Instant::now();
         // A catalog is published without its tombstones while ownership is unconfirmed. If the
         // operator confirmed it during this update, do not mark the catalog as published, so that
@@ -183,7 +183,7 @@ impl<'a> CatalogPublisher<'a> {
             let conflict = CatalogConflict::between(&state.dir, view, stored);
             if !conflict.is_discard_approved() {
                 conflict.report().unwrap_or_else(|error| state.events.tier_not_saved(&error));
-                if saved::load(&state.dir).is_none_or(|saved| saved.catalog != *stored) {
+                if saved_catalog::load(&state.dir).is_none_or(|saved| saved.catalog != *stored) {
                     // The bucket's catalog has changes that were not in its local copy at startup,
                     // so the topics' retention settings in use may be outdated.
                     state.ownership.restrictions.set_policy_unverified();
@@ -205,7 +205,7 @@ impl<'a> CatalogPublisher<'a> {
         state.status().is_outdated = false;
         // Any discard that the operator approved is committed to the local catalog at this point,
         // so the approval can be removed even if this run never publishes that catalog.
-        Ok(discard::clear_conflict(&state.dir)?)
+        Ok(catalog_conflict::clear_conflict(&state.dir)?)
     }
 
     async fn has_segments(&self, incarnations: &[u64]) -> Result<bool, TierError> {
@@ -225,7 +225,7 @@ impl<'a> CatalogPublisher<'a> {
         let is_first = !state.has_root_entry(ORIGIN_FILE) && !state.ownership.is_provisional();
         let recorded = if is_first { owner_file::confirm(&state.dir) } else { Ok(()) };
         let copy = SavedCatalog { catalog, unmade: pending_directories };
-        if let Err(error) = recorded.and_then(|()| saved::store(&state.dir, &copy)) {
+        if let Err(error) = recorded.and_then(|()| saved_catalog::store(&state.dir, &copy)) {
             state.events.tier_not_saved(&error);
         }
     }

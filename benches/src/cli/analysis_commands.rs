@@ -1,0 +1,159 @@
+//! The commands that run no benchmark: they compare results, check a machine or render a report.
+
+use std::error::Error;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use serde_json::Value;
+
+use crate::args::{CompareArgs, DoctorArgs, FileList, GivenOptions, MovedArgs, ReportArgs};
+use crate::cli::outputs::{
+    check_schema, notify_unwrapped, notify_warnings, parse_json, print, print_json, read_json,
+};
+use crate::compare::{self, GateResult, ResultSet};
+use crate::doctor;
+use crate::interrupt::Interrupt;
+use crate::output_file;
+use crate::place::Place;
+use crate::report::{html, with_summaries};
+use crate::run_error::RunError;
+
+/// The exit status when a `--fail-if` condition holds, `corelog-bench moved` finds a regression in
+/// the microbenchmarks, or `corelog-bench doctor` finds the machine unsuitable.
+const EXIT_CHECK_FAILED: u8 = 1;
+
+pub(crate) fn compare(args: &CompareArgs) -> Result<ExitCode, Box<dyn Error>> {
+    check_stdout_is_not_an_input(args.a.0.iter().chain(&args.b.0))?;
+    let (a, b) = (load_result_set(&args.a)?, load_result_set(&args.b)?);
+    let mut comparison = compare::compare(&a, &b, args.confidence);
+    if comparison.rows.is_empty() {
+        return Err("neither side contains `run` metrics".into());
+    }
+    let mut gate_results = Vec::new();
+    for gate in &args.fail_if {
+        let results = gate.evaluate(&comparison)?;
+        let warnings: Vec<_> = gate
+            .warning()
+            .into_iter()
+            .chain(results.iter().filter_map(GateResult::warning))
+            .collect();
+        notify_warnings(&warnings);
+        comparison.warnings.extend(warnings.into_iter().filter(|_| args.json));
+        gate_results.extend(results);
+    }
+    match args.json {
+        true => print_json(&comparison.to_json(&gate_results))?,
+        false => print(|out| comparison.print(&gate_results, out))?,
+    }
+    let fails = gate_results.iter().any(|gate_results| gate_results.holds);
+    Ok(if fails { ExitCode::from(EXIT_CHECK_FAILED) } else { ExitCode::SUCCESS })
+}
+
+/// Fails if standard output is redirected to one of the input files.
+fn check_stdout_is_not_an_input<'a>(
+    inputs: impl Iterator<Item = &'a PathBuf>,
+) -> Result<(), String> {
+    output_file::check(&[], &inputs.map(PathBuf::as_path).collect::<Vec<_>>(), None)
+}
+
+fn load_result_set(FileList(paths): &FileList) -> Result<ResultSet, String> {
+    let runs = paths
+        .iter()
+        .map(|path| validate_run_result(path, parse_json(path)?))
+        .collect::<Result<Vec<_>, _>>()?;
+    Ok(ResultSet { names: paths.iter().map(|path| path.display().to_string()).collect(), runs })
+}
+
+/// Accepts only a result of `run`. Another command's result would look like a run without metrics.
+fn validate_run_result(path: &Path, json: Value) -> Result<Value, String> {
+    let run = check_schema(path, json)?;
+    match run["phases"].is_array() {
+        true => Ok(with_summaries(run)),
+        false => Err(format!("{} is not a result of `run`: it has no phases", path.display())),
+    }
+}
+
+/// Runs `corelog-bench moved`, which compares microbenchmark results.
+pub(crate) fn moved(args: &MovedArgs, given: &GivenOptions) -> Result<ExitCode, Box<dyn Error>> {
+    let read = |files: &FileList| -> Result<Vec<Value>, String> {
+        let paths = json_files(files)?;
+        check_stdout_is_not_an_input(paths.iter())?;
+        paths.iter().map(|path| read_json(path)).collect()
+    };
+    let (a, b) = (read(&args.a)?, read(&args.b)?);
+    let comparison = compare::compare_micro_results(&a, &b, args.confidence, args.least / 100.0)?;
+    notify_warnings(given.moved_warnings(args).iter().chain(&comparison.warnings));
+    match args.json {
+        true => print_json(&comparison.to_json())?,
+        false => print(|out| comparison.print(out))?,
+    }
+    Ok(if comparison.has_regression() {
+        ExitCode::from(EXIT_CHECK_FAILED)
+    } else {
+        ExitCode::SUCCESS
+    })
+}
+
+/// Returns the given paths, with each directory replaced by the `.json` files in it.
+fn json_files(FileList(paths): &FileList) -> Result<Vec<PathBuf>, String> {
+    let mut files = Vec::new();
+    for path in paths.iter() {
+        if !path.is_dir() {
+            files.push(path.clone());
+            continue;
+        }
+        let cannot = |error| format!("cannot read {}: {error}", path.display());
+        let before = files.len();
+        for entry in fs::read_dir(path).map_err(cannot)? {
+            let file = entry.map_err(cannot)?.path();
+            files.extend(file.extension().is_some_and(|end| end == "json").then_some(file));
+        }
+        if files.len() == before {
+            return Err(format!("{} contains no results (*.json)", path.display()));
+        }
+        files[before..].sort();
+    }
+    Ok(files)
+}
+
+pub(crate) fn doctor(args: &DoctorArgs) -> Result<ExitCode, Box<dyn Error>> {
+    if !args.dir.is_dir() {
+        let dir = args.dir.display();
+        return Err(
+            format!("{dir} is not a directory; pass a directory on the disk to check").into()
+        );
+    }
+    let interrupt = Interrupt::on_signals()?;
+    let work_dir = Place::create_in(&args.dir, false)?;
+    work_dir.leftover_notices().iter().for_each(notify_unwrapped);
+    let diagnosis = doctor::examine(&args.dir, &work_dir, &interrupt);
+    interrupt.check().map_err(RunError::from)?;
+    match args.json {
+        true => print_json(&diagnosis.to_json())?,
+        false => print(|out| diagnosis.print(out))?,
+    }
+    Ok(if diagnosis.is_suitable() { ExitCode::SUCCESS } else { ExitCode::from(EXIT_CHECK_FAILED) })
+}
+
+/// Runs `corelog-bench report`, which renders a JSON result as an HTML page.
+pub(crate) fn report(args: &ReportArgs) -> Result<ExitCode, Box<dyn Error>> {
+    let page = match parse_json(&args.result)? {
+        Value::Array(points) => {
+            let preset = html::multi_run_page::detect_preset(&points).ok_or_else(|| {
+                format!(
+                    "{} contains no results of `run scale` or `run sweep`",
+                    args.result.display()
+                )
+            })?;
+            html::multi_run_page::page(preset, &points)
+        }
+        json => html::page(&validate_run_result(&args.result, json)?),
+    };
+    output_file::check(&[&args.html], &[&args.result], None)?;
+    if args.html.as_os_str() == "-" {
+        notify_warnings(["--html: this writes a file named -; use /dev/stdout to print the page"]);
+    }
+    output_file::write(&args.html, |out| out.write_all(page.as_bytes()))?;
+    Ok(ExitCode::SUCCESS)
+}

@@ -1,0 +1,127 @@
+//! A stream that only one fault uses, so that the fault controls every offset in it.
+
+use std::cell::{Cell, RefCell};
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use corelog_interop::id;
+use corelog_io::sim::Rng;
+use iggy::prelude::*;
+
+use crate::batch::Batch;
+use crate::harness::Harness;
+use crate::partition_model::Ledger;
+use crate::session::RoundState;
+use crate::traffic::{contents, poll};
+
+pub const MIB: u64 = 1 << 20;
+pub const BATCH_BYTES: u64 = MIB / 4;
+pub const TOPIC: &str = "bulk";
+
+/// A stream with one partition.
+pub struct ScratchStream {
+    pub name: String,
+    /// The partition's directory, relative to a data directory.
+    pub directory: PathBuf,
+    ledger: RefCell<Ledger>,
+    next_batch: Cell<u64>,
+    shared: Arc<RoundState>,
+}
+
+impl ScratchStream {
+    /// Creates a stream and fills three segments of `mib` MiB.
+    pub fn create_filled(
+        harness: &mut Harness,
+        mib: u64,
+        random: &mut Rng,
+    ) -> Result<ScratchStream, String> {
+        let stream = ScratchStream::create_empty(harness, mib, random)?;
+        (0..=3 * mib * MIB / BATCH_BYTES).try_for_each(|_| stream.send(harness, 1, BATCH_BYTES))?;
+        Ok(stream)
+    }
+
+    /// Creates an empty stream whose segments hold `mib` MiB.
+    pub fn create_empty(
+        harness: &mut Harness,
+        mib: u64,
+        random: &mut Rng,
+    ) -> Result<ScratchStream, String> {
+        let name = format!("scratch-{}", random.next_u64());
+        let options = TopicCreateOptions {
+            partitions_count: Some(1),
+            segment_size: Some((mib * MIB).into()),
+            ..TopicCreateOptions::default()
+        };
+        let id = harness.operator.request("creating a stream", async |client| {
+            let stream = match client.get_stream(&id(&name)).await? {
+                Some(stream) => stream,
+                None => client.create_stream(&name).await?,
+            };
+            if stream.topics.is_empty() {
+                client.create_topic(&id(&name), TOPIC, &options).await?;
+            }
+            Ok(stream.id)
+        })?;
+        let directory = format!("streams/{id}/topics/0/partitions/0").into();
+        Ok(ScratchStream {
+            name,
+            directory,
+            ledger: RefCell::default(),
+            next_batch: Cell::new(0),
+            shared: harness.shared.clone(),
+        })
+    }
+
+    /// Sends batches of `count` messages of `len` bytes until one is acknowledged.
+    pub fn send(&self, harness: &mut Harness, count: u64, len: u64) -> Result<(), String> {
+        harness.operator.request("a send", async |client| self.append(client, count, len).await)
+    }
+
+    /// Sends one message of `len` bytes, and returns whether it was acknowledged.
+    pub fn send_once(&self, harness: &mut Harness, len: u64) -> bool {
+        let sent =
+            harness.operator.session.request(async |client| self.append(client, 1, len).await);
+        harness.operator.runtime.block_on(sent).is_ok()
+    }
+
+    async fn append(&self, client: &IggyClient, count: u64, len: u64) -> Result<(), IggyError> {
+        let batch = Batch::sized(self.next_batch.replace(self.next_batch.get() + 1), count, len);
+        self.ledger.borrow_mut().record_send(batch);
+        let (stream, to) = (id(&self.name), Partitioning::partition_id(0));
+        let reply = client.send_messages(&stream, &id(TOPIC), &to, &mut batch.messages()).await?;
+        let base = reply.confirmations.first().map(|confirmed| confirmed.base_offset);
+        self.shared
+            .record_if_violation(&self.name, self.ledger.borrow_mut().record_ack(batch, base));
+        Ok(())
+    }
+
+    /// Polls all messages and checks them against the acknowledgements.
+    pub fn check(&self, harness: &mut Harness) -> Result<(), String> {
+        let (mut ledger, mut from) = (self.ledger.borrow_mut(), 0);
+        loop {
+            let (what, bounds) = (format!("a poll of {} from {from}", self.name), ledger.bounds());
+            let read = async |it: &IggyClient| poll(it, &self.name, (TOPIC, 0), from, 200).await;
+            let polled = harness.operator.request(&what, read)?;
+            ledger.check_poll(from, bounds, contents(&polled))?;
+            let Some(last) = polled.messages.last() else { return ledger.check_complete(from) };
+            from = last.header.offset + 1;
+        }
+    }
+
+    pub fn store_offset(&self, harness: &mut Harness) -> Result<(), String> {
+        let (consumer, name) = (Consumer::default(), id(&self.name));
+        harness.operator.request("storing an offset", async |client| {
+            client.store_consumer_offset(&consumer, &name, &id(TOPIC), Some(0), 1).await
+        })
+    }
+
+    pub fn delete(&self, harness: &mut Harness) -> Result<(), String> {
+        let name = id(&self.name);
+        harness.operator.request("deleting a stream", async |client| {
+            match client.get_stream(&name).await? {
+                Some(_) => client.delete_stream(&name).await,
+                None => Ok(()),
+            }
+        })
+    }
+}

@@ -1,0 +1,136 @@
+//! Tracks the connections of a shard, to enforce their timeouts and to stop them at shutdown.
+
+use std::cell::{Cell, RefCell};
+use std::collections::HashMap;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use super::connection_activity::{CloseReason, ConnectionActivity, Phase};
+use super::timeouts::{ConnectionTimers, MemoryPressure};
+use super::{ClientsMay, Signal};
+
+/// The longest interval between two timeout checks.
+const CHECK_INTERVAL_MAX: Duration = Duration::from_millis(500);
+
+/// The open connections of one shard.
+#[derive(Default)]
+pub(crate) struct ConnectionTracker {
+    connections: RefCell<HashMap<u64, (Rc<ConnectionActivity>, ConnectionTimers)>>,
+    next_number: Cell<u64>,
+    stop: Signal,
+}
+
+/// A connection's entry in the tracker. Dropping this removes the entry.
+pub(crate) struct TrackedConnection {
+    tracker: Rc<ConnectionTracker>,
+    number: u64,
+    activity: Rc<ConnectionActivity>,
+}
+
+impl ConnectionTracker {
+    /// Starts tracking a new connection.
+    pub(crate) fn track(self: &Rc<Self>) -> TrackedConnection {
+        let (number, activity) = (self.next_number.get(), Rc::new(ConnectionActivity::default()));
+        self.next_number.set(number + 1);
+        let timers = ConnectionTimers::new(activity.snapshot(), Instant::now());
+        self.connections.borrow_mut().insert(number, (Rc::clone(&activity), timers));
+        TrackedConnection { tracker: Rc::clone(self), number, activity }
+    }
+
+    /// The number of tracked connections.
+    pub(crate) fn count(&self) -> usize {
+        self.connections.borrow().len()
+    }
+
+    /// Closes the connections that have timed out. The two flags say whether a request is waiting
+    /// for frame memory or for reply memory.
+    pub(crate) fn enforce_timeouts(
+        &self,
+        limits: &ClientsMay,
+        frames_exhausted: bool,
+        replies_exhausted: bool,
+    ) {
+        let now = Instant::now();
+        let pressure = MemoryPressure { frames_exhausted, replies_exhausted };
+        for (activity, timers) in self.connections.borrow_mut().values_mut() {
+            if let Some(why) = timers.check(activity.snapshot(), now, limits, pressure) {
+                activity.close(why);
+            }
+        }
+    }
+
+    /// Begins shutdown. Idle connections close at once, and the others after their current
+    /// response.
+    pub(crate) fn stop(&self) {
+        self.stop.set();
+        for (activity, _) in self.connections.borrow().values() {
+            if matches!(activity.snapshot().phase, Phase::Idle | Phase::Handshaking) {
+                activity.close(CloseReason::Stopping);
+            }
+        }
+    }
+
+    /// The signal that [`ConnectionTracker::stop`] sets. Only the accept task may wait for it.
+    pub(crate) fn stop_signal(&self) -> &Signal {
+        &self.stop
+    }
+
+    /// The interval between timeout checks: a fraction of the shortest timeout.
+    pub(crate) fn check_interval(limits: &ClientsMay) -> Duration {
+        let times =
+            [limits.login_timeout, limits.idle_timeout, limits.frame_timeout, limits.reply_timeout];
+        let shortest = times.into_iter().min().expect("there are four");
+        (shortest / 4).clamp(Duration::from_millis(5), CHECK_INTERVAL_MAX)
+    }
+}
+
+impl TrackedConnection {
+    pub(crate) fn activity(&self) -> &Rc<ConnectionActivity> {
+        &self.activity
+    }
+}
+
+impl Drop for TrackedConnection {
+    fn drop(&mut self) {
+        self.tracker.connections.borrow_mut().remove(&self.number);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use corelog_testkit::wait::until;
+    use futures_lite::future::{block_on, poll_once};
+
+    use super::*;
+
+    #[test]
+    fn shutdown_closes_idle_connections_and_lets_busy_ones_finish() {
+        let tracker = Rc::new(ConnectionTracker::default());
+        let (idle, busy) = (tracker.track(), tracker.track());
+        busy.activity().record_received(1);
+        tracker.stop();
+        assert_eq!(
+            block_on(poll_once(idle.activity().close_requested())),
+            Some(CloseReason::Stopping)
+        );
+        assert_eq!(block_on(poll_once(busy.activity().close_requested())), None);
+        assert!(tracker.stop_signal().is_set());
+        drop(idle);
+        assert_eq!(tracker.count(), 1);
+    }
+
+    #[test]
+    fn the_periodic_check_closes_a_connection_that_timed_out() {
+        let tracker = Rc::new(ConnectionTracker::default());
+        let one = tracker.track();
+        one.activity().set_unauthenticated(false);
+        let limits = ClientsMay { idle_timeout: Duration::ZERO, ..ClientsMay::default() };
+        let check = || {
+            tracker.enforce_timeouts(&limits, false, false);
+            block_on(poll_once(one.activity().close_requested()))
+        };
+        assert_eq!(until("the end", check, Option::is_some), Some(CloseReason::Idle));
+        let limits = ClientsMay { idle_timeout: Duration::from_millis(1), ..limits };
+        assert_eq!(ConnectionTracker::check_interval(&limits), Duration::from_millis(5));
+    }
+}

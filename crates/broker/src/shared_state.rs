@@ -1,0 +1,125 @@
+//! The state that all shards of a broker share.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::{Duration, Instant, SystemTime};
+
+use corelog::tier::Tier;
+use corelog_cluster::Cluster;
+
+use crate::clients::ClientRegistry;
+use crate::credentials::Authenticator;
+use crate::health::{ConsumerNames, Health};
+use crate::limits::{Budgets, ClientsMay, OversizedBudget};
+use crate::log::Events;
+use crate::net::migration::{MigratedConnections, MigrationQueue};
+use crate::net::tls::Certificate;
+use crate::process_stats;
+use crate::scrape::ShardCounters;
+use crate::users::UserStore;
+use crate::wire::response::ServerStats;
+
+pub(crate) struct SharedState {
+    pub(crate) listen: SocketAddr,
+    /// The `HOST:PORT` that clients are told to connect to, if it is configured.
+    pub(crate) advertised_address: Option<String>,
+    pub(crate) data: PathBuf,
+    pub(crate) authenticator: Authenticator,
+    pub(crate) users: UserStore,
+    pub(crate) tls: Option<Arc<Certificate>>,
+    pub(crate) clients: Arc<ClientRegistry>,
+    pub(crate) client_limits: ClientsMay,
+    /// The maximum number of bytes that a poll returns, unless its first batch is longer.
+    pub(crate) poll_bytes: usize,
+    pub(crate) oversized: OversizedBudget,
+    pub(crate) started_at: SystemTime,
+    pub(crate) events: Events,
+    /// The counters of each shard.
+    pub(crate) counters: Box<[ShardCounters]>,
+    /// The number of topics that `/metrics` lists. `None` if metrics are disabled; traffic is then
+    /// not counted.
+    pub(crate) metrics_topics: Option<usize>,
+    /// Each shard's queue of incoming migrated connections. It is set when the shard starts
+    /// serving.
+    pub(crate) migration_queues: Box<[OnceLock<MigrationQueue>]>,
+    pub(crate) migrated_connections: Arc<MigratedConnections>,
+    pub(crate) health: Health,
+    pub(crate) consumer_names: ConsumerNames,
+    /// Whether tiering is enabled, so that a poll may have to wait for the object store.
+    pub(crate) is_tiered: bool,
+    pub(crate) tier_poll_timeout: Duration,
+    /// The tier from which a self-contained backup downloads evicted segments.
+    pub(crate) tier: Option<Tier>,
+    /// The handle of the cluster, or `None` on a single node.
+    pub(crate) cluster: Option<Cluster>,
+    /// When a connection was last closed to move its client to another node.
+    pub(crate) last_dismissal: Mutex<Option<Instant>>,
+    is_stopping: AtomicBool,
+}
+
+/// The broker's authentication, authorisation and TLS state.
+pub(crate) struct Security {
+    pub(crate) authenticator: Authenticator,
+    pub(crate) users: UserStore,
+    pub(crate) tls: Option<Arc<Certificate>>,
+}
+
+impl SharedState {
+    /// The state of a broker that starts now with `shards` shards.
+    pub(crate) fn new(
+        listen: SocketAddr,
+        data: PathBuf,
+        Security { authenticator, users, tls }: Security,
+        client_limits: ClientsMay,
+        Budgets { poll_bytes, oversized, .. }: Budgets,
+        shards: usize,
+    ) -> SharedState {
+        SharedState {
+            listen,
+            advertised_address: None,
+            data,
+            authenticator,
+            users,
+            tls,
+            clients: Arc::default(),
+            client_limits,
+            poll_bytes,
+            oversized,
+            started_at: SystemTime::now(),
+            events: Events::default(),
+            counters: (0..shards).map(|_| ShardCounters::default()).collect(),
+            metrics_topics: None,
+            migration_queues: (0..shards).map(|_| OnceLock::new()).collect(),
+            migrated_connections: Arc::default(),
+            health: Health::default(),
+            consumer_names: ConsumerNames::default(),
+            is_tiered: false,
+            tier_poll_timeout: Duration::ZERO,
+            tier: None,
+            cluster: None,
+            last_dismissal: Mutex::default(),
+            is_stopping: AtomicBool::new(false),
+        }
+    }
+
+    /// Whether this broker serves clients. In a cluster, only the leader does.
+    pub(crate) fn is_serving(&self) -> bool {
+        self.cluster.as_ref().is_none_or(Cluster::serves)
+    }
+
+    /// Whether shutdown has begun.
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.is_stopping.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn mark_stopping(&self) {
+        self.is_stopping.store(true, Ordering::Release);
+    }
+
+    /// The process statistics that GET_STATS reports.
+    pub(crate) fn process_stats(&self) -> ServerStats {
+        process_stats::stats(&self.data, self.started_at)
+    }
+}

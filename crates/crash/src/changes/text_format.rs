@@ -1,0 +1,186 @@
+//! The ledger's text format for changes and snapshots.
+
+use std::fmt;
+use std::str::FromStr;
+
+use super::{BatchLocation, Change, PartitionSnapshot, StreamSnapshot, TopicSnapshot};
+use crate::batch_generator::BatchKey;
+use crate::ledger::{level, level_name, partition, partition_name};
+
+impl fmt::Display for Change {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Change::CreateTopic { topic, name, partitions, enforce_fsync } => {
+                write!(f, "create {topic} {name} {partitions} {enforce_fsync}")
+            }
+            Change::RenameTopic { topic, name } => write!(f, "rename {topic} {name}"),
+            Change::PurgeTopic { topic } => write!(f, "purge {topic}"),
+            Change::DeleteTopic { topic } => write!(f, "delete {topic}"),
+            Change::AddPartitions { topic, count } => write!(f, "add {topic} {count}"),
+            Change::RemovePartitions { topic, count } => write!(f, "remove {topic} {count}"),
+            Change::StoreOffset { partition, consumer_id, offset, level } => {
+                let (partition, level) = (partition_name(partition), level_name(*level));
+                match offset {
+                    Some(offset) => write!(f, "store {partition} {consumer_id} {level} {offset}"),
+                    None => write!(f, "forget {partition} {consumer_id} {level}"),
+                }
+            }
+            Change::Trim { partition, count } => {
+                write!(f, "trim {} {count}", partition_name(partition))
+            }
+        }
+    }
+}
+
+impl Change {
+    /// Parses the `Display` format. Returns `None` for invalid input.
+    pub(crate) fn parse<'a>(words: &mut impl Iterator<Item = &'a str>) -> Option<Change> {
+        let verb = words.next()?;
+        Some(match verb {
+            "create" => Change::CreateTopic {
+                topic: parse_next(words)?,
+                name: parse_next(words)?,
+                partitions: parse_next(words)?,
+                enforce_fsync: parse_next(words)?,
+            },
+            "rename" => Change::RenameTopic { topic: parse_next(words)?, name: parse_next(words)? },
+            "purge" => Change::PurgeTopic { topic: parse_next(words)? },
+            "delete" => Change::DeleteTopic { topic: parse_next(words)? },
+            "add" => Change::AddPartitions { topic: parse_next(words)?, count: parse_next(words)? },
+            "remove" => {
+                Change::RemovePartitions { topic: parse_next(words)?, count: parse_next(words)? }
+            }
+            "store" | "forget" => {
+                let (partition, consumer_id) = (partition(words.next()?)?, parse_next(words)?);
+                let level = level(words.next()?)?;
+                let offset = if verb == "store" { Some(parse_next(words)?) } else { None };
+                Change::StoreOffset { partition, consumer_id, offset, level }
+            }
+            "trim" => {
+                Change::Trim { partition: partition(words.next()?)?, count: parse_next(words)? }
+            }
+            _ => return None,
+        })
+    }
+}
+
+fn parse_next<'a, T: FromStr>(words: &mut impl Iterator<Item = &'a str>) -> Option<T> {
+    words.next()?.parse().ok()
+}
+
+/// Formats a snapshot as words. A keyword precedes each topic, partition, batch and stored offset,
+/// so no counts are needed.
+pub(crate) fn format_snapshot(found: &StreamSnapshot) -> String {
+    let mut text = String::new();
+    let mut write = |words: fmt::Arguments<'_>| {
+        let _ = fmt::Write::write_fmt(&mut text, words);
+    };
+    for (topic, TopicSnapshot { name, enforce_fsync, partitions }) in &found.topics {
+        write(format_args!(" topic {topic} {name} {enforce_fsync}"));
+        for PartitionSnapshot { start, end, batches, offsets } in partitions {
+            write(format_args!(" partition {start} {end}"));
+            for BatchLocation { key, base, end, time } in batches {
+                let BatchKey { producer, number } = key;
+                write(format_args!(" batch {producer} {number} {base} {end} {time}"));
+            }
+            for (consumer_id, offset) in offsets {
+                write(format_args!(" stored {consumer_id} {offset}"));
+            }
+        }
+    }
+    text
+}
+
+/// Parses the output of [`format_snapshot`]. Returns `None` for invalid input.
+pub(crate) fn parse_snapshot<'a>(
+    words: &mut impl Iterator<Item = &'a str>,
+) -> Option<StreamSnapshot> {
+    let mut found = StreamSnapshot::default();
+    while let Some(mark) = words.next() {
+        match mark {
+            "topic" => {
+                let id = parse_next(words)?;
+                let (name, enforce_fsync) = (parse_next(words)?, parse_next(words)?);
+                let topic = TopicSnapshot { name, enforce_fsync, partitions: Vec::new() };
+                found.topics.insert(id, topic);
+            }
+            "partition" => {
+                let (start, end) = (parse_next(words)?, parse_next(words)?);
+                let partition = PartitionSnapshot { start, end, ..PartitionSnapshot::default() };
+                last_topic(&mut found)?.partitions.push(partition);
+            }
+            "batch" => {
+                let key = BatchKey { producer: parse_next(words)?, number: parse_next(words)? };
+                let (base, end, time) =
+                    (parse_next(words)?, parse_next(words)?, parse_next(words)?);
+                let partition = last_topic(&mut found)?.partitions.last_mut()?;
+                partition.batches.push(BatchLocation { key, base, end, time });
+            }
+            "stored" => {
+                let (consumer_id, offset) = (parse_next(words)?, parse_next(words)?);
+                last_topic(&mut found)?.partitions.last_mut()?.offsets.insert(consumer_id, offset);
+            }
+            _ => return None,
+        }
+    }
+    Some(found)
+}
+
+/// Returns the topic being parsed. Topics are listed by ascending id, so it is the last one.
+fn last_topic(found: &mut StreamSnapshot) -> Option<&mut TopicSnapshot> {
+    found.topics.values_mut().next_back()
+}
+
+#[cfg(test)]
+mod tests {
+    use corelog::{Ack, PartitionId};
+
+    use super::*;
+
+    #[test]
+    fn changes_round_trip_through_text() {
+        let partition = PartitionId::new(1, 2, 3);
+        let (topic, count, level) = (4, 2, Ack::Written);
+        let all = [
+            Change::CreateTopic { topic, name: 7, partitions: 0, enforce_fsync: true },
+            Change::RenameTopic { topic, name: 8 },
+            Change::PurgeTopic { topic },
+            Change::DeleteTopic { topic },
+            Change::AddPartitions { topic, count },
+            Change::RemovePartitions { topic, count },
+            Change::StoreOffset { partition, consumer_id: 1, offset: Some(9), level },
+            Change::StoreOffset { partition, consumer_id: 1, offset: None, level },
+            Change::Trim { partition, count },
+        ];
+        for change in all {
+            let text = change.to_string();
+            assert_eq!(Change::parse(&mut text.split(' ')), Some(change), "{text}");
+        }
+        for other in ["", "create 1", "store 1/2/3 1 written", "trim 1/2 1", "erase 1"] {
+            assert_eq!(Change::parse(&mut other.split(' ')), None, "{other}");
+        }
+    }
+
+    #[test]
+    fn snapshots_round_trip_through_text() {
+        let key = BatchKey::new(9, 1, 2);
+        let full = PartitionSnapshot {
+            start: 3,
+            end: 8,
+            batches: vec![
+                BatchLocation { key, base: 3, end: 5, time: 10 },
+                BatchLocation { key: BatchKey::new(9, 1, 3), base: 5, end: 8, time: 11 },
+            ],
+            offsets: [(0, 4), (2, 7)].into(),
+        };
+        let partitions = vec![PartitionSnapshot::default(), full];
+        let one = TopicSnapshot { name: 6, enforce_fsync: false, partitions };
+        let none = TopicSnapshot { name: 7, enforce_fsync: true, partitions: Vec::new() };
+        for topics in [[].into(), [(2, one.clone())].into(), [(2, one), (5, none)].into()] {
+            let snapshot = StreamSnapshot { topics };
+            let text = format_snapshot(&snapshot);
+            assert_eq!(parse_snapshot(&mut text.split_whitespace()), Some(snapshot), "{text}");
+        }
+        assert_eq!(parse_snapshot(&mut "partition 1 2".split(' ')), None, "of no topic");
+    }
+}

@@ -1,0 +1,473 @@
+//! Faults that affect whole files: missing, swapped, duplicated, stale, truncated, extended or
+//! foreign files.
+
+use std::ffi::OsStr;
+use std::fmt;
+use std::fs::{self, OpenOptions};
+use std::io::{self, Write};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::{FileExt, symlink};
+use std::os::unix::net::UnixListener;
+use std::path::{Path, PathBuf};
+
+use corelog_format::{Manifest, SLOT_LEN, Slot, segment_file_name};
+use corelog_io::sim::Rng;
+use rustix::fs::{CWD, FileType, Mode, mknodat};
+
+use super::case::{Case, Fault};
+use super::corruption::ENGINE_FILES;
+use super::expected_damage::ExpectedDamage;
+use super::reference_dir::{ReferenceDir, ReferencePartition};
+
+/// A fault that affects a whole file. `seed` determines the byte position or offset, if the fault
+/// needs one.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct FileFault {
+    kind: FileFaultKind,
+    target: TargetFile,
+    /// Ignored if the target is a top-level file.
+    partition: usize,
+    /// The segment's index in the partition or, for a top-level file, an index into
+    /// `TOP_LEVEL_FILES`.
+    segment: usize,
+    seed: u64,
+}
+
+/// The file that a fault affects.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum TargetFile {
+    Log,
+    Index,
+    Manifest,
+    /// The partition's directory with all its files.
+    Partition,
+    /// The catalog, clock or lock file at the top of the data directory.
+    Engine,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum FileFaultKind {
+    Missing,
+    /// The file is swapped with the next segment's.
+    Swapped,
+    /// The file is swapped with that of the topic's next partition.
+    SwappedAcrossPartitions,
+    /// The file is replaced by a copy from the topic's next partition.
+    Foreign,
+    /// The file is replaced by an older version of itself.
+    Stale,
+    Truncated,
+    ZerosAppended,
+    GarbageAppended,
+    ReplacedByDirectory,
+    ReplacedBySymlink,
+    ReplacedByFifo,
+    /// A copy of the segment is added, named after an offset inside the segment.
+    CopyInsideSegment,
+    /// A copy of the segment is added, named after an offset at or beyond the log's end.
+    CopyAfterEnd,
+    /// An empty segment is added, named after an offset inside an existing segment.
+    EmptyFileInsideSegment,
+    /// A sparse file larger than any segment is added, named after an offset at or beyond the log's
+    /// end.
+    HugeFileAfterEnd,
+    /// Stray files are added: copies with other extensions, and files with invalid names.
+    StrayFiles,
+    /// A FIFO or a symbolic link is added, named like a segment that starts inside an existing one.
+    SpecialFileInsideSegment,
+}
+
+use FileFaultKind::*;
+
+const FAULT_KINDS: [(FileFaultKind, &str, &[TargetFile]); 17] = {
+    const ALL_FILES: &[TargetFile] =
+        &[TargetFile::Log, TargetFile::Index, TargetFile::Manifest, TargetFile::Engine];
+    const PARTITION_FILES: &[TargetFile] =
+        &[TargetFile::Log, TargetFile::Index, TargetFile::Manifest, TargetFile::Partition];
+    const LOG_ONLY: &[TargetFile] = &[TargetFile::Log];
+    [
+        (
+            Missing,
+            "missing",
+            &[
+                TargetFile::Log,
+                TargetFile::Index,
+                TargetFile::Manifest,
+                TargetFile::Partition,
+                TargetFile::Engine,
+            ],
+        ),
+        (Swapped, "swapped", &[TargetFile::Log, TargetFile::Index]),
+        (SwappedAcrossPartitions, "swapped-across", PARTITION_FILES),
+        (Foreign, "foreign", PARTITION_FILES),
+        (Stale, "stale", &[TargetFile::Log, TargetFile::Manifest]),
+        (Truncated, "cut", ALL_FILES),
+        (ZerosAppended, "zeros", ALL_FILES),
+        (GarbageAppended, "garbage", ALL_FILES),
+        (ReplacedByDirectory, "directory", ALL_FILES),
+        (ReplacedBySymlink, "link", ALL_FILES),
+        (ReplacedByFifo, "fifo", ALL_FILES),
+        (CopyInsideSegment, "copy-inside", LOG_ONLY),
+        (CopyAfterEnd, "copy-behind", LOG_ONLY),
+        (EmptyFileInsideSegment, "empty-inside", LOG_ONLY),
+        (HugeFileAfterEnd, "huge-behind", LOG_ONLY),
+        (StrayFiles, "clutter", &[TargetFile::Partition]),
+        (SpecialFileInsideSegment, "odd-inside", LOG_ONLY),
+    ]
+};
+
+const TARGET_NAMES: [(TargetFile, &str); 5] = [
+    (TargetFile::Log, "log"),
+    (TargetFile::Index, "index"),
+    (TargetFile::Manifest, "manifest"),
+    (TargetFile::Partition, "partition"),
+    (TargetFile::Engine, "engine"),
+];
+
+/// Returns a random case that affects a top-level file (the catalog, clock or lock file) if
+/// `targets_engine_files` is set, and otherwise a partition's files.
+pub(super) fn random_case(
+    reference: &ReferenceDir,
+    rng: &mut Rng,
+    targets_engine_files: bool,
+) -> Case {
+    loop {
+        let (kind, _, targets) = rng.pick(&FAULT_KINDS);
+        let target = rng.pick(targets);
+        // Pick this case rarely: scanning a file of the maximum segment size takes a second.
+        let is_rare = kind == HugeFileAfterEnd && !rng.once_in(16);
+        if (target == TargetFile::Engine) == targets_engine_files && !is_rare {
+            let partition = rng.below(reference.partitions.len() as u64) as usize;
+            let (segment, seed) = (rng.below(3) as usize, rng.next_u64());
+            return Case(Fault::Misplaced(FileFault { kind, target, partition, segment, seed }));
+        }
+    }
+}
+
+/// Returns every fault kind once for each target file, partition and segment.
+pub(super) fn all_cases(
+    reference: &ReferenceDir,
+    rng: &mut Rng,
+    targets_engine_files: bool,
+) -> Vec<Case> {
+    let mut cases = Vec::new();
+    for (kind, _, targets) in FAULT_KINDS {
+        for target in targets
+            .iter()
+            .copied()
+            .filter(|target| (*target == TargetFile::Engine) == targets_engine_files)
+        {
+            let partitions = if targets_engine_files { 1 } else { reference.partitions.len() };
+            for (partition, segment) in (0..partitions).flat_map(|p| (0..3).map(move |s| (p, s))) {
+                let seed = rng.next_u64();
+                let one = FileFault { kind, target, partition, segment, seed };
+                cases.push(Case(Fault::Misplaced(one)));
+            }
+        }
+    }
+    cases
+}
+
+impl FileFault {
+    pub(super) fn parse(text: &str) -> Option<FileFault> {
+        let words: Vec<&str> = text.split(' ').collect();
+        let [kind, target, partition, segment, seed] = words[..] else { return None };
+        let (kind, _, targets) = *FAULT_KINDS.iter().find(|(_, name, _)| *name == kind)?;
+        let (target, _) = *TARGET_NAMES.iter().find(|(_, name)| *name == target)?;
+        let (partition, segment) = (partition.parse().ok()?, segment.parse().ok()?);
+        let seed = seed.parse().ok()?;
+        targets.contains(&target).then_some(FileFault { kind, target, partition, segment, seed })
+    }
+
+    fn target_partition<'a>(&self, reference: &'a ReferenceDir) -> &'a ReferencePartition {
+        &reference.partitions[self.partition]
+    }
+
+    /// Returns the index of the topic's next partition. Its batches carry a different partition id,
+    /// so a mix-up is detectable.
+    fn sibling_index(&self, reference: &ReferenceDir) -> usize {
+        let id = self.target_partition(reference).id;
+        let same = |number: &usize| {
+            let other = reference.partitions[*number].id;
+            (other.stream, other.topic) == (id.stream, id.topic)
+        };
+        let next = self.partition + 1;
+        let all = (next..reference.partitions.len()).chain(0..next);
+        all.into_iter().find(same).expect("the partition itself is one")
+    }
+
+    fn segment(&self, partition: &ReferencePartition) -> u64 {
+        partition.logs[self.segment % partition.logs.len()].0
+    }
+
+    fn next_segment(&self, partition: &ReferencePartition) -> u64 {
+        partition.logs[(self.segment + 1) % partition.logs.len()].0
+    }
+
+    /// Returns the path of the target file in partition `owner`, relative to the data directory.
+    fn path(&self, owner: &ReferencePartition) -> PathBuf {
+        match self.target {
+            TargetFile::Log => owner.log_path(self.segment(owner)),
+            TargetFile::Index => owner.index_path(self.segment(owner)),
+            TargetFile::Manifest => owner.manifest_path(),
+            TargetFile::Partition => owner.dir.clone(),
+            TargetFile::Engine => PathBuf::from(ENGINE_FILES[self.segment % ENGINE_FILES.len()]),
+        }
+    }
+
+    /// Returns an offset inside the segment that has batches on both sides.
+    fn offset_inside_segment(&self, owner: &ReferencePartition) -> u64 {
+        let segment = self.segment(owner);
+        let batches: Vec<_> = owner.batches.iter().filter(|b| b.segment == segment).collect();
+        let (first, last) = (batches[0].base_offset, batches[batches.len() - 1].base_offset);
+        first + 1 + self.seed % (last - first - 1)
+    }
+
+    pub(super) fn affected_paths(&self, reference: &ReferenceDir) -> Vec<PathBuf> {
+        match self.target {
+            TargetFile::Engine => vec![self.path(self.target_partition(reference))],
+            _ => vec![
+                self.target_partition(reference).dir.clone(),
+                reference.partitions[self.sibling_index(reference)].dir.clone(),
+            ],
+        }
+    }
+
+    pub(super) fn apply(&self, reference: &ReferenceDir, dir: &Path) -> io::Result<()> {
+        let owner = self.target_partition(reference);
+        let path = dir.join(self.path(owner));
+        let other = &reference.partitions[self.sibling_index(reference)];
+        // The other partition may have fewer segments, so wrap the index around.
+        let across = dir.join(match self.target {
+            TargetFile::Log | TargetFile::Index => {
+                let there = FileFault { segment: self.segment % other.logs.len(), ..self.clone() };
+                there.path(other)
+            }
+            _ => self.path(other),
+        });
+        let len = || -> io::Result<u64> { Ok(fs::metadata(&path)?.len()) };
+        match self.kind {
+            Missing if self.target == TargetFile::Partition => fs::remove_dir_all(path),
+            Missing => fs::remove_file(path),
+            Swapped => {
+                let next = self.next_segment(owner);
+                let next = if self.target == TargetFile::Log {
+                    owner.log_path(next)
+                } else {
+                    owner.index_path(next)
+                };
+                swap(&path, &dir.join(next))
+            }
+            SwappedAcrossPartitions => swap(&path, &across),
+            Foreign if self.target == TargetFile::Partition => {
+                fs::remove_dir_all(&path)?;
+                fs::create_dir(&path)?;
+                for entry in fs::read_dir(across)? {
+                    let entry = entry?;
+                    fs::copy(entry.path(), path.join(entry.file_name()))?;
+                }
+                Ok(())
+            }
+            Foreign => fs::copy(across, path).map(drop),
+            Stale if self.target == TargetFile::Log => truncate(&path, self.stale_end(owner)),
+            Stale => roll_back_manifest(&path),
+            Truncated => truncate(&path, self.seed % len()?.max(1)),
+            ZerosAppended => truncate(&path, len()? + 1 + self.seed % 20_000),
+            GarbageAppended => {
+                let mut rng = Rng::new(self.seed);
+                let count = 1 + self.seed % 20_000;
+                let bytes: Vec<u8> = (0..count).map(|_| 1 | rng.next_u64() as u8).collect();
+                OpenOptions::new().append(true).open(path)?.write_all(&bytes)
+            }
+            ReplacedByDirectory => replace_file(&path, |path| fs::create_dir(path)),
+            ReplacedBySymlink => {
+                let away = path.with_extension("elsewhere");
+                fs::rename(&path, &away)?;
+                symlink(away, path)
+            }
+            ReplacedByFifo => replace_file(&path, create_fifo),
+            CopyInsideSegment => {
+                fs::copy(&path, dir.join(owner.log_path(self.offset_inside_segment(owner))))
+                    .map(drop)
+            }
+            CopyAfterEnd => {
+                let after_end = owner.end_offset() + self.seed % 1_000;
+                fs::copy(&path, dir.join(owner.log_path(after_end))).map(drop)
+            }
+            EmptyFileInsideSegment => {
+                fs::write(dir.join(owner.log_path(self.offset_inside_segment(owner))), b"")
+            }
+            HugeFileAfterEnd => {
+                let after_end = dir.join(owner.log_path(owner.end_offset() + self.seed % 1_000));
+                fs::File::create(after_end)?.set_len(64 << 30)
+            }
+            StrayFiles => create_stray_files(&path, owner),
+            SpecialFileInsideSegment => {
+                let odd = dir.join(owner.log_path(self.offset_inside_segment(owner)));
+                if self.seed.is_multiple_of(2) { create_fifo(&odd) } else { symlink(path, odd) }
+            }
+        }
+    }
+
+    /// Returns the length of a stale copy of the segment, which ends at a batch boundary.
+    fn stale_end(&self, owner: &ReferencePartition) -> u64 {
+        let segment = self.segment(owner);
+        let batches: Vec<_> = owner.batches.iter().filter(|b| b.segment == segment).collect();
+        batches[self.seed as usize % batches.len()].position
+    }
+
+    /// Returns the damage that the fault may cause, by partition index. Returns `None` for a
+    /// top-level file, which belongs to no partition.
+    pub(super) fn expected_damage(
+        &self,
+        reference: &ReferenceDir,
+    ) -> Option<Vec<(usize, ExpectedDamage)>> {
+        if self.target == TargetFile::Engine {
+            return None;
+        }
+        let owner = self.target_partition(reference);
+        let mut all = vec![(self.partition, self.expected_damage_in(owner))];
+        if self.kind == SwappedAcrossPartitions {
+            all.push((
+                self.sibling_index(reference),
+                self.expected_damage_in(&reference.partitions[self.sibling_index(reference)]),
+            ));
+        }
+        Some(all)
+    }
+
+    fn expected_damage_in(&self, owner: &ReferencePartition) -> ExpectedDamage {
+        let mut expect = ExpectedDamage { may_report_errors: true, ..ExpectedDamage::default() };
+        let segment = self.segment(owner);
+        match (self.kind, self.target) {
+            (Missing, TargetFile::Partition) => {
+                expect.damaged_batches = (0..owner.batches.len()).collect();
+                expect.may_restart_empty = true;
+            }
+            (SwappedAcrossPartitions | Foreign, TargetFile::Manifest | TargetFile::Partition) => {
+                expect.may_fail_to_open = true
+            }
+            (ReplacedByDirectory | ReplacedBySymlink | ReplacedByFifo, TargetFile::Manifest) => {
+                expect.may_fail_to_open = true
+            }
+            (ZerosAppended | GarbageAppended, _)
+                if segment == owner.active_segment() && self.target == TargetFile::Log =>
+            {
+                expect.may_truncate_from = Some(owner.batches.len());
+            }
+            (Missing | Foreign | SwappedAcrossPartitions, TargetFile::Log) => {
+                expect.add_whole_segment(owner, segment)
+            }
+            (Swapped, TargetFile::Log) => {
+                expect.add_whole_segment(owner, segment);
+                expect.add_whole_segment(owner, self.next_segment(owner));
+            }
+            (Stale, TargetFile::Log) => {
+                expect.add_byte_range(owner, segment, self.stale_end(owner)..u64::MAX)
+            }
+            (Truncated, TargetFile::Log) => {
+                let len = owner.logs.iter().find(|(first, _)| *first == segment).map_or(1, |l| l.1);
+                expect.add_byte_range(owner, segment, self.seed % len.max(1)..u64::MAX);
+            }
+            (ReplacedByDirectory | ReplacedBySymlink | ReplacedByFifo, TargetFile::Log) => {
+                expect.add_whole_segment(owner, segment);
+                // The log cannot continue if the active segment's name is taken by something else.
+                expect.may_fail_to_open = segment == owner.active_segment();
+            }
+            (CopyInsideSegment | EmptyFileInsideSegment | SpecialFileInsideSegment, _) => {
+                let from = self.offset_inside_segment(owner);
+                let hidden = owner.batches.iter().enumerate();
+                let hidden = hidden.filter(|(_, b)| b.segment == segment && b.end_offset > from);
+                expect.damaged_batches = hidden.map(|(number, _)| number).collect();
+            }
+            (Missing, TargetFile::Index | TargetFile::Manifest)
+            | (Swapped | SwappedAcrossPartitions | Foreign, TargetFile::Index)
+            | (Stale, TargetFile::Manifest)
+            | (
+                Truncated | ZerosAppended | GarbageAppended | ReplacedByDirectory
+                | ReplacedBySymlink | ReplacedByFifo | CopyAfterEnd | HugeFileAfterEnd | StrayFiles,
+                _,
+            ) => {}
+            (kind, target) => unreachable!("{kind:?} of {target:?} is not drawn"),
+        }
+        // Data above the durable mark that disappears without a trace looks as if it was never
+        // written.
+        let is_gone = matches!(
+            self.kind,
+            Missing | Stale | Truncated | ReplacedByDirectory | ReplacedBySymlink | ReplacedByFifo
+        );
+        expect.may_lose_silently = is_gone && self.target == TargetFile::Log;
+        expect
+    }
+}
+
+impl fmt::Display for FileFault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let kind = FAULT_KINDS
+            .iter()
+            .find(|(kind, ..)| *kind == self.kind)
+            .map_or("", |(_, name, _)| name);
+        let target = TARGET_NAMES
+            .iter()
+            .find(|(target, _)| *target == self.target)
+            .map_or("", |(_, name)| name);
+        write!(f, "{kind} {target} {} {} {}", self.partition, self.segment, self.seed)
+    }
+}
+
+fn swap(a: &Path, b: &Path) -> io::Result<()> {
+    let between = a.with_extension("between");
+    fs::rename(a, &between)?;
+    fs::rename(b, a)?;
+    fs::rename(between, b)
+}
+
+fn truncate(path: &Path, len: u64) -> io::Result<()> {
+    OpenOptions::new().write(true).open(path)?.set_len(len)
+}
+
+fn replace_file(path: &Path, with: impl FnOnce(&Path) -> io::Result<()>) -> io::Result<()> {
+    fs::remove_file(path)?;
+    with(path)
+}
+
+fn create_fifo(path: &Path) -> io::Result<()> {
+    Ok(mknodat(CWD, path, FileType::Fifo, Mode::from_raw_mode(0o644), 0)?)
+}
+
+/// Overwrites the manifest's newer slot with the older one.
+fn roll_back_manifest(path: &Path) -> io::Result<()> {
+    let bytes = fs::read(path)?;
+    let (a, b) = bytes.split_at(SLOT_LEN);
+    let newer = Manifest::pick(a, b).map_err(io::Error::other)?.map(|(_, slot)| slot);
+    let (older, at) = match newer {
+        Some(Slot::B) => (a, SLOT_LEN as u64),
+        _ => (b, 0),
+    };
+    // A manifest that was stored only once has no older slot.
+    if older.iter().all(|byte| *byte == 0) {
+        return Ok(());
+    }
+    OpenOptions::new().write(true).open(path)?.write_all_at(older, at)
+}
+
+fn create_stray_files(dir: &Path, owner: &ReferencePartition) -> io::Result<()> {
+    let log = dir.join(segment_file_name(owner.active_segment()));
+    for ending in ["log.bak", "log~", "log.tmp", "index.old", "LOG"] {
+        fs::copy(&log, log.with_extension(ending))?;
+    }
+    for name in ["+0000000000000000001.log", "1.log", "000000000000000000001.log", ".log", "-"] {
+        fs::write(dir.join(name), b"nothing")?;
+    }
+    fs::write(dir.join(OsStr::from_bytes(b"\xff\xfe.log")), b"nothing")?;
+    fs::create_dir(dir.join(segment_file_name(owner.end_offset() + 5)))?;
+    fs::create_dir(dir.join("lost+found"))?;
+    fs::create_dir(dir.join("quarantine"))?;
+    fs::write(dir.join("quarantine/notes"), b"nothing")?;
+    // The path may be too long for a Unix socket. In that case, do without the socket.
+    let socket = UnixListener::bind(dir.join("s")).map(drop);
+    socket.or_else(|error| match error.kind() {
+        io::ErrorKind::InvalidInput => Ok(()),
+        _ => Err(error),
+    })
+}

@@ -1,0 +1,404 @@
+//! The reference data directory, whose copies are damaged. A child process writes it with the
+//! engine, and shuts down or is killed. It is then parsed here without the engine.
+
+use std::fs;
+use std::io::{self, BufRead, BufReader, Write};
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use bytes::Bytes;
+use corelog::error::AppendError;
+use corelog::{Ack, Client, Engine, PartitionId, TopicConfig};
+use corelog_format::{
+    BATCH_HEADER_LEN, BatchHeader, ClockRecord, FileKind, JOURNAL_BATCH_BYTES, Manifest, Mark,
+    SLOT_LEN, UnverifiedBatch, first_nonzero, parse_file_name,
+};
+
+use crate::batch_generator::{BatchGenerator, BatchKey};
+use crate::runtime;
+use crate::setup::{JournalStats, Setup};
+
+use super::journal::{ReferenceJournal, is_head_up_to_date};
+
+/// Enough batches for two sealed segments of 1 MiB and a third of about 100 KiB.
+const BATCHES_PER_PARTITION: u64 = 500;
+const SEED: u64 = 4;
+const BATCH_BYTES: usize = 12 << 10;
+/// The number of final batches that are appended after the durable marks have had time to advance.
+const LATE_BATCHES: u64 = 6;
+/// How long to wait for the durable mark to catch up. It lags by at most a second.
+const DURABLE_MARK_LAG: Duration = Duration::from_millis(1_200);
+const MAX_IN_FLIGHT: usize = 32;
+/// The batches' timestamps are this far ahead of the system clock, so the next run depends on the
+/// clock record to keep timestamps increasing.
+const CLOCK_AHEAD_US: u64 = 3_600_000_000;
+
+/// The writer's setup if journals are used. The last `TAIL_BATCH_COUNT` batches of all partitions
+/// fill less than half of each journal, so they do not trigger a drain.
+const JOURNAL_SETUP: Setup = Setup { shards: 2, journal_bytes: Some(768 << 10), lazy: false };
+/// How long to wait for a journal's file header to mark all records as synced. The engine updates
+/// the header once a second.
+const JOURNAL_HEAD_TIMEOUT: Duration = Duration::from_secs(30);
+/// The `segment_base_offset` of a batch that is only in a journal. It sorts after all real
+/// segments.
+const NO_SEGMENT: u64 = u64::MAX;
+
+/// How the process that wrote the reference directory ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Ending {
+    /// The engine was closed.
+    Clean,
+    /// The process was killed after all appends were acknowledged.
+    Killed,
+}
+
+/// An undamaged, idle data directory, and its parsed contents.
+#[derive(Debug)]
+pub struct ReferenceDir {
+    pub(super) dir: PathBuf,
+    pub(super) partitions: Vec<ReferencePartition>,
+    /// The journals, indexed by shard. Empty if the directory was written without journals.
+    pub(super) journals: Vec<ReferenceJournal>,
+    /// How much the writer used the journals.
+    pub(super) journal_stats: JournalStats,
+}
+
+/// One partition of the reference directory.
+#[derive(Debug)]
+pub(super) struct ReferencePartition {
+    pub(super) id: PartitionId,
+    pub(super) incarnation: u64,
+    has_journal: bool,
+    /// The partition's directory, relative to the data directory.
+    pub(super) dir: PathBuf,
+    /// All batches, in order.
+    pub(super) batches: Vec<StoredBatch>,
+    /// The first offset and byte length of each segment's log file, in ascending order.
+    pub(super) logs: Vec<(u64, u64)>,
+    pub(super) durable_mark: Mark,
+}
+
+/// A batch and its location in the reference directory.
+#[derive(Debug, Clone)]
+pub(super) struct StoredBatch {
+    pub(super) segment: u64,
+    pub(super) position: u64,
+    pub(super) base_offset: u64,
+    pub(super) end_offset: u64,
+    pub(super) time: u64,
+    pub(super) bytes: Bytes,
+}
+
+impl StoredBatch {
+    pub(super) fn is_in_segment(&self) -> bool {
+        self.segment != NO_SEGMENT
+    }
+
+    pub(super) fn end_position(&self) -> u64 {
+        self.position + self.bytes.len() as u64
+    }
+}
+
+/// Returns the stream id, topic id and configuration of each topic.
+fn topics() -> [(u32, u32, TopicConfig); 3] {
+    let small = TopicConfig { segment_bytes: 1 << 20, ..TopicConfig::default() };
+    [
+        (0, 0, TopicConfig { partitions: 3, ..small.clone() }),
+        (
+            0,
+            1,
+            TopicConfig { partitions: 3, enforce_fsync: true, index_step: 4096, ..small.clone() },
+        ),
+        (
+            1,
+            0,
+            TopicConfig {
+                partitions: 2,
+                preallocate_segments: true,
+                index_step: 16 << 10,
+                ..small
+            },
+        ),
+    ]
+}
+
+fn partition_ids() -> Vec<PartitionId> {
+    let of = |(stream, topic, config): (u32, u32, TopicConfig)| {
+        (0..config.partitions).map(move |partition| PartitionId::new(stream, topic, partition))
+    };
+    topics().into_iter().flat_map(of).collect()
+}
+
+/// Generates batch `number` of a partition, as its producer sends it.
+pub(super) fn generate_batch(id: PartitionId, number: u64) -> Bytes {
+    BatchGenerator::new(SEED)
+        .max_batch_bytes(BATCH_BYTES)
+        .batch(id, BatchKey::new(0, 0, number as u32))
+}
+
+/// Returns batch `number` of a partition in the reference directory.
+///
+/// With journals, a few batches are made too large for the journal, which forces a drain of their
+/// partition. Every partition has one just before its last `TAIL_BATCH_COUNT` batches. One
+/// partition per shard also ends with one.
+fn reference_batch(id: PartitionId, number: u64, journal: bool) -> Bytes {
+    let ends_drained = (id.stream, id.topic) == (0, 0) && id.partition < 2;
+    let is_large = number == BATCHES_PER_PARTITION - LATE_BATCHES - 1
+        || (number == BATCHES_PER_PARTITION - 1 && ends_drained);
+    if !(journal && is_large) {
+        return generate_batch(id, number);
+    }
+    let generator = BatchGenerator::new(SEED).max_batch_bytes(100 << 10);
+    let mut batches = (0..).map(|nth| generator.batch(id, BatchKey::new(1, number as u32, nth)));
+    batches.find(|batch| batch.len() >= JOURNAL_BATCH_BYTES).expect("some are that large")
+}
+
+/// Runs in the child process: writes the directory and reports completion on standard output.
+/// Depending on `ending`, it closes the engine or waits to be killed.
+///
+/// # Errors
+/// Any error from the engine. The disk is healthy, so none is expected.
+pub fn write_and_wait(
+    dir: &Path,
+    ending: Ending,
+    journal: bool,
+) -> Result<(), Box<dyn std::error::Error>> {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH)?.as_micros() as u64;
+    // With journals, do not set the engine's clock ahead. Until the system clock caught up, the
+    // timestamps would barely advance, so the engine would see all batches as one burst, and bursts
+    // bypass the journal.
+    let ceiling_us = if journal { now } else { now + CLOCK_AHEAD_US };
+    let mut clock = ClockRecord { sequence: 1, ceiling_us }.encode().to_vec();
+    clock.resize(2 * SLOT_LEN, 0);
+    fs::create_dir_all(dir)?;
+    fs::write(dir.join("clock"), clock)?;
+    let setup = if journal { JOURNAL_SETUP } else { Setup::plain(1) };
+    // Disable periodic syncs. They would make the durable marks depend on the machine's speed, so
+    // the same seed would not always test the same situation.
+    let engine = setup.apply(super::checker::builder(dir)).sync_interval(None).open()?;
+    let client = engine.client();
+    for (stream, topic, config) in topics() {
+        crate::topics::create_topic(&client, stream, topic, config)?;
+    }
+    let append = if journal { append_round_robin } else { append_partition_by_partition };
+    append(&client, 0..BATCHES_PER_PARTITION - LATE_BATCHES)?;
+    std::thread::sleep(DURABLE_MARK_LAG);
+    append(&client, BATCHES_PER_PARTITION - LATE_BATCHES..BATCHES_PER_PARTITION)?;
+    let JournalStats { batches, laps, .. } = JournalStats::current(&client).unwrap_or_default();
+    if ending == Ending::Clean {
+        engine.close_blocking()?;
+        println!("written {batches} {laps}");
+        return Ok(());
+    }
+    let deadline = Instant::now() + JOURNAL_HEAD_TIMEOUT;
+    for shard in (0..setup.shards).filter(|_| journal) {
+        while !is_head_up_to_date(dir, shard)? {
+            if Instant::now() > deadline {
+                return Err(format!("the head of journal {shard} does not catch up").into());
+            }
+            std::thread::sleep(Duration::from_millis(100));
+        }
+    }
+    println!("written {batches} {laps}");
+    io::stdout().flush()?;
+    wait_to_be_killed(engine)
+}
+
+fn wait_to_be_killed(_open: Engine) -> ! {
+    loop {
+        std::thread::park();
+    }
+}
+
+/// Fills one partition after the other.
+fn append_partition_by_partition(client: &Client, numbers: Range<u64>) -> Result<(), AppendError> {
+    let numbers: Vec<u64> = numbers.collect();
+    for id in partition_ids() {
+        for window in numbers.chunks(MAX_IN_FLIGHT) {
+            let calls: Vec<_> = window
+                .iter()
+                .map(|n| client.append(id, generate_batch(id, *n), Ack::Written))
+                .collect();
+            calls.into_iter().try_for_each(|call| call.wait().map(drop))?;
+        }
+    }
+    Ok(())
+}
+
+/// Appends one batch to each partition at a time, slowly enough for all to go to the journals.
+fn append_round_robin(client: &Client, numbers: Range<u64>) -> Result<(), AppendError> {
+    for number in numbers {
+        let is_late = number + 1 >= BATCHES_PER_PARTITION - LATE_BATCHES;
+        let level = if is_late { Ack::Durable } else { Ack::Written };
+        let append = |id| client.append(id, reference_batch(id, number, true), level);
+        let calls: Vec<_> = partition_ids().into_iter().map(append).collect();
+        calls.into_iter().try_for_each(|call| call.wait().map(drop))?;
+        std::thread::sleep(Duration::from_millis(if is_late { 6 } else { 1 }));
+    }
+    Ok(())
+}
+
+impl ReferenceDir {
+    /// Runs `program` to write a data directory below `parent` (see [`write_and_wait`]), and parses
+    /// it.
+    ///
+    /// # Errors
+    /// The child process failed, or the directory does not have the expected contents.
+    pub fn create(
+        parent: &Path,
+        ending: Ending,
+        journal: bool,
+        program: &Path,
+    ) -> io::Result<ReferenceDir> {
+        let dir = parent.join("pristine");
+        let end = match ending {
+            Ending::Clean => "clean",
+            Ending::Killed => "killed",
+        };
+        let mut child = Command::new(program)
+            .arg(runtime::flag())
+            .arg("write")
+            .arg(&dir)
+            .arg(end)
+            .args(journal.then_some("--journal"))
+            .stdout(Stdio::piped())
+            .spawn()?;
+        let mut line = String::new();
+        let read_result = child.stdout.take().map(|out| BufReader::new(out).read_line(&mut line));
+        if ending == Ending::Killed {
+            child.kill()?;
+        }
+        let status = child.wait()?;
+        let counts = line.trim_end().strip_prefix("written ").and_then(|rest| rest.split_once(' '));
+        let counts = counts.and_then(|(a, b)| a.parse().ok().zip(b.parse().ok()));
+        match (read_result, counts) {
+            (Some(Ok(_)), Some((batches, laps))) => {
+                ReferenceDir::read(dir, journal, JournalStats { batches, laps, replayed: 0 })
+            }
+            _ => Err(io::Error::other(format!("the writing child ended early: {status}"))),
+        }
+    }
+
+    fn read(dir: PathBuf, journal: bool, journal_stats: JournalStats) -> io::Result<ReferenceDir> {
+        let partitions =
+            partition_ids().into_iter().map(|id| ReferencePartition::read(&dir, id, journal));
+        let mut partitions = partitions.collect::<io::Result<Vec<_>>>()?;
+        let shards = if journal { JOURNAL_SETUP.shards } else { 0 };
+        let read = |shard| ReferenceJournal::read(&dir, (shard, shards), &mut partitions);
+        let journals = (0..shards).map(read).collect::<io::Result<_>>()?;
+        for ReferencePartition { id, batches, logs, .. } in &partitions {
+            let (batches, logs) = (batches.len(), logs.len());
+            if batches as u64 != BATCHES_PER_PARTITION || logs < 3 {
+                return Err(io::Error::other(format!("{id}: {batches} batches in {logs} logs")));
+            }
+        }
+        Ok(ReferenceDir { dir, partitions, journals, journal_stats })
+    }
+}
+
+impl ReferencePartition {
+    fn read(root: &Path, id: PartitionId, has_journal: bool) -> io::Result<ReferencePartition> {
+        let PartitionId { stream, topic, partition } = id;
+        let dir = PathBuf::from(format!("streams/{stream}/topics/{topic}/partitions/{partition}"));
+        let manifest = fs::read(root.join(&dir).join("manifest"))?;
+        let (a, b) = manifest.split_at(SLOT_LEN);
+        let picked = Manifest::pick(a, b).map_err(io::Error::other)?;
+        let (manifest, _) = picked.ok_or_else(|| io::Error::other("no manifest was written"))?;
+        let mut logs = Vec::new();
+        for entry in fs::read_dir(root.join(&dir))? {
+            let entry = entry?;
+            let name = entry.file_name();
+            if let Some((first, FileKind::Log)) = name.to_str().and_then(parse_file_name) {
+                logs.push((first, entry.metadata()?.len()));
+            }
+        }
+        logs.sort_unstable();
+        let Manifest { incarnation, mark: durable_mark, .. } = manifest;
+        let mut read = ReferencePartition {
+            id,
+            incarnation,
+            has_journal,
+            dir,
+            batches: Vec::new(),
+            logs,
+            durable_mark,
+        };
+        for (first, _) in read.logs.clone() {
+            let bytes = fs::read(root.join(read.log_path(first)))?;
+            read.scan_batches(first, &bytes)?;
+        }
+        Ok(read)
+    }
+
+    /// Returns the index of the batch from a journal record. Adds the batch first if no segment has
+    /// it.
+    pub(super) fn add_journaled_batch(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if let Some(number) = self.batches.iter().rposition(|batch| batch.bytes == bytes) {
+            return Ok(number);
+        }
+        self.scan_batches(NO_SEGMENT, bytes)?;
+        Ok(self.batches.len() - 1)
+    }
+
+    /// Adds the batches of one log file, and checks each against the batch that was sent.
+    fn scan_batches(&mut self, segment: u64, log: &[u8]) -> io::Result<()> {
+        let mut rest = log;
+        while first_nonzero(rest).is_some() {
+            let position = (log.len() - rest.len()) as u64;
+            let (batch, remainder) =
+                UnverifiedBatch::split_first(rest).map_err(io::Error::other)?;
+            let batch = batch.verify().map_err(io::Error::other)?;
+            let (header, bytes) = (*batch.header(), Bytes::copy_from_slice(batch.bytes()));
+            let sent = reference_batch(self.id, self.batches.len() as u64, self.has_journal);
+            let next = self.batches.last().map_or(0, |last| last.end_offset);
+            if bytes[BATCH_HEADER_LEN..] != sent[BATCH_HEADER_LEN..] || header.base_offset != next {
+                return Err(io::Error::other(format!("{}: not what was sent", self.id)));
+            }
+            self.batches.push(StoredBatch {
+                segment,
+                position,
+                base_offset: header.base_offset,
+                end_offset: next + u64::from(header.message_count),
+                time: header.base_timestamp,
+                bytes,
+            });
+            rest = remainder;
+        }
+        Ok(())
+    }
+
+    /// Returns the path of a segment's log file, relative to the data directory.
+    pub(super) fn log_path(&self, first: u64) -> PathBuf {
+        self.dir.join(corelog_format::segment_file_name(first))
+    }
+
+    /// Returns the path of a segment's index file, relative to the data directory.
+    pub(super) fn index_path(&self, first: u64) -> PathBuf {
+        self.dir.join(corelog_format::index_file_name(first))
+    }
+
+    pub(super) fn manifest_path(&self) -> PathBuf {
+        self.dir.join("manifest")
+    }
+
+    pub(super) fn end_offset(&self) -> u64 {
+        self.batches.last().map_or(0, |last| last.end_offset)
+    }
+
+    /// Returns the first offset of the active segment.
+    pub(super) fn active_segment(&self) -> u64 {
+        self.logs.last().map_or(0, |(first, _)| *first)
+    }
+
+    /// Returns the byte position after the segment's last batch.
+    pub(super) fn log_end(&self, segment: u64) -> u64 {
+        let of = self.batches.iter().filter(|batch| batch.segment == segment);
+        of.map(StoredBatch::end_position).max().unwrap_or(0)
+    }
+}
+
+pub(super) fn parse_header(bytes: &[u8]) -> Option<BatchHeader> {
+    BatchHeader::parse(bytes).ok()
+}

@@ -1,0 +1,116 @@
+//! Tests on dedicated file systems on loop devices, which fill up completely or are shut down while
+//! in use.
+
+use std::fs::{self, File};
+use std::path::Path;
+use std::process::Command;
+
+use corelog_crash::history::Crash;
+use corelog_crash::hostile::verify_partition;
+use corelog_testkit::small_disk::{on_sectors, run};
+
+use super::support::{RunningEngine, builder, has_progressed};
+use crate::mounted_disk::temp_dir;
+
+/// Allocates all free space, down to the last block, to a file at `path`.
+fn fill_file_system(path: &Path) {
+    let file = File::create(path).expect("the file system has an inode left");
+    let (mut end, mut step) = (0, 1 << 30);
+    while step >= 4096 {
+        let mode = rustix::fs::FallocateFlags::empty();
+        match rustix::fs::fallocate(&file, mode, end, step) {
+            Ok(()) => end += step,
+            Err(_) => step /= 2,
+        }
+    }
+}
+
+fn check_full_file_system(kind: &str, mib: u64) {
+    let dir = temp_dir();
+    let (point, _mounted) = on_sectors(dir.path(), kind, &[], mib, 512);
+    let (data, filler) = (point.join("data"), point.join("filler"));
+    let running = RunningEngine::start(&data, 3);
+    let start = running.counts();
+    let outcome = running.wait(&start, |_, new| has_progressed(new, 4)).and_then(|()| {
+        fill_file_system(&filler);
+        let full = running.counts();
+        running.wait(&full, |_, new| new.refused >= 3 && new.polls >= 3)?;
+        fs::remove_file(&filler).expect("it is there");
+        let space = running.counts();
+        running.wait(&space, |_, new| has_progressed(new, 4))
+    });
+    outcome.unwrap_or_else(|stalled| panic!("{kind}: {stalled}"));
+    for (id, counters) in &running.counters {
+        let (counts, messages) = (counters.counts(), counters.messages());
+        assert_eq!((counts.poisoned, counts.poll_errors), (0, 0), "{kind}: {id}: {messages:?}");
+        let partition_path = format!("partitions/{}/", id.partition);
+        assert!(messages.iter().all(|text| text.contains(&partition_path)), "{messages:?}");
+    }
+    running.stop_and_verify(&data, true);
+}
+
+#[test]
+fn appends_fail_on_a_full_ext4_and_resume_when_space_is_freed() {
+    check_full_file_system("ext4", 64);
+}
+
+#[test]
+fn appends_fail_on_a_full_xfs_and_resume_when_space_is_freed() {
+    check_full_file_system("xfs", 320);
+}
+
+/// Shuts the file system down under the engine, as the kernel does when a device disappears. From
+/// then on all reads and writes fail, and unsynced data is lost.
+fn check_file_system_shutdown(kind: &str, mib: u64) {
+    let dir = temp_dir();
+    let (point, mounted) = on_sectors(dir.path(), kind, &[], mib, 512);
+    let data = point.join("data");
+    let running = RunningEngine::start(&data, 4);
+    running.traffic.allow_reopen(false);
+    let start = running.counts();
+    let outcome = running.wait(&start, |_, new| has_progressed(new, 6)).and_then(|()| {
+        // A read-only remount must fail while files are open for writing.
+        let mut remount = Command::new("mount");
+        remount.args(["-o", "remount,ro"]).arg(&point);
+        assert!(!remount.output().expect("there is mount").status.success());
+        let before = running.counts();
+        running.wait(&before, |_, new| has_progressed(new, 3))?;
+        let lost = running.counts();
+        run(Command::new("xfs_io").args(["-x", "-c", "shutdown"]).arg(&point));
+        running.wait(&lost, |_, new| new.poisoned >= 1)
+    });
+    outcome.unwrap_or_else(|stalled| panic!("{kind}: {stalled}"));
+    let RunningEngine { engine, traffic, counters } = running;
+    for (id, counters) in &counters {
+        // The first failure is on one of the partition's files, or in the sync of its directory.
+        let partition_path = |end| format!("topics/{}/partitions/{}{end}", id.topic, id.partition);
+        let names_it = |text: &String| {
+            text.contains(&partition_path('/')) || text.contains(&partition_path(':'))
+        };
+        let messages = counters.messages();
+        assert!(messages.iter().any(names_it), "{id}: {messages:?}");
+    }
+    let histories = traffic.stop();
+    let closed = engine.close_blocking().expect_err("it cannot be closed in order");
+    assert!(closed.to_string().contains("the next startup will recover"), "{closed}");
+    let opened = builder(&data).open().err().expect("nothing can be read");
+    assert!(opened.to_string().contains("error"), "{opened}");
+    mounted.remount();
+    let engine = builder(&data).open().unwrap_or_else(|error| panic!("{kind}: {error}"));
+    for (id, mut history) in histories.unwrap_or_else(|violation| panic!("{kind}: {violation}")) {
+        history.record_crash(Crash::PowerCut);
+        let read = verify_partition(&mut history, &engine.client(), id);
+        read.unwrap_or_else(|violation| panic!("{kind}: {violation}"));
+    }
+    engine.close_blocking().expect("nothing is wrong any more");
+}
+
+#[test]
+fn an_ext4_shutdown_causes_errors_but_loses_no_durable_data() {
+    check_file_system_shutdown("ext4", 128);
+}
+
+#[test]
+fn an_xfs_shutdown_causes_errors_but_loses_no_durable_data() {
+    check_file_system_shutdown("xfs", 320);
+}

@@ -1,0 +1,327 @@
+//! Compares the segments of two logs byte by byte, and names the field of the first difference.
+
+use std::io::Write;
+use std::path::PathBuf;
+
+use corelog_format::{BATCH_HEADER_LEN, Batch, BatchHeader, first_nonzero};
+use serde_json::{Value, json};
+
+use crate::failure::{EscapedPath, Failure};
+use crate::output::annotate::{self, Part, Piece};
+use crate::output::json::Hex;
+use crate::output::style::Colour;
+use crate::scan::durable_mark;
+use crate::scan::seek::Index;
+use crate::scan::walk::{BatchBoundary, Flow, SegmentFacts, WalkEvent, walk_from};
+use crate::session::Session;
+use crate::source::Source;
+use crate::source::discover::{Partition, Segment};
+
+const SCHEMA: u64 = 1;
+
+/// The number of bytes that are compared at a time.
+const WINDOW_BYTES: u64 = 1 << 20;
+
+/// The number of bytes that are shown for each side, starting at the first difference.
+const SHOWN_BYTES: usize = 16;
+
+/// The number of identical bytes, and what follows them on each side if the logs differ.
+pub(super) type ByteComparison = (u64, Option<(DifferenceSide, DifferenceSide)>);
+
+/// Compares two logs byte by byte. Returns `None` if retention deletes a segment before it is read.
+pub(super) fn compare(
+    session: &Session,
+    a: &Partition,
+    b: &Partition,
+) -> Result<Option<ByteComparison>, Failure> {
+    match first_difference(session, a, b) {
+        Err(failure)
+            if a.segments.iter().chain(&b.segments).any(|it| it.has_vanished(&failure)) =>
+        {
+            Ok(None)
+        }
+        compared => compared.map(Some),
+    }
+}
+
+/// Whether the segments start at the same offset, so that their bytes line up.
+pub(super) fn have_same_first_offset(a: &Partition, b: &Partition) -> bool {
+    let first_base = |it: &Partition| it.segments.first()?.named_offset;
+    first_base(a) == first_base(b)
+}
+
+fn first_difference(
+    session: &Session,
+    a: &Partition,
+    b: &Partition,
+) -> Result<ByteComparison, Failure> {
+    let (mut left, mut right) = (LogReader::new(a), LogReader::new(b));
+    let same = loop {
+        let (one, other) = match (left.next_bytes(session)?, right.next_bytes(session)?) {
+            (Some(one), Some(other)) => (one, other),
+            (None, None) => break true,
+            _ => break false,
+        };
+        let len = one.len().min(other.len());
+        let (one, other) = (&one[..len], &other[..len]);
+        // Comparing slices is faster in the usual case, in which they are equal.
+        let differs = match one == other {
+            true => None,
+            false => one.iter().zip(other).position(|(a, b)| a != b),
+        };
+        left.advance(differs.unwrap_or(len));
+        right.advance(differs.unwrap_or(len));
+        if differs.is_some() {
+            break false;
+        }
+        // After damage the rest of the file is compared, which may be large and sparse. Skip the
+        // range in which both files have a hole.
+        let holes = left.hole_len().min(right.hole_len());
+        left.at += holes;
+        right.at += holes;
+    };
+    if same {
+        return Ok((left.matched_bytes, None));
+    }
+    Ok((
+        left.matched_bytes,
+        Some((left.describe_position(session)?, right.describe_position(session)?)),
+    ))
+}
+
+/// Reads a partition's segments as one byte stream, omitting the zeros after each segment's last
+/// batch.
+struct LogReader<'a> {
+    partition: &'a Partition,
+    segments: std::slice::Iter<'a, Segment>,
+    current_segment: Option<(&'a Segment, Source)>,
+    at: u64,
+    /// The end of the batch that contains `position`, or `u64::MAX` after an invalid header.
+    batch_end: u64,
+    /// The number of bytes that have matched so far.
+    matched_bytes: u64,
+}
+
+impl<'a> LogReader<'a> {
+    fn new(partition: &'a Partition) -> LogReader<'a> {
+        let segments = partition.segments.iter();
+        LogReader {
+            partition,
+            segments,
+            current_segment: None,
+            at: 0,
+            batch_end: 0,
+            matched_bytes: 0,
+        }
+    }
+
+    /// Returns the next bytes, up to the end of the current batch, or `None` at the end of the log.
+    fn next_bytes(&mut self, session: &Session) -> Result<Option<&[u8]>, Failure> {
+        while !self.is_in_batch()? {
+            let Some(segment) = self.segments.next() else { return Ok(None) };
+            let source = segment.open(session.access)?;
+            (self.current_segment, self.at, self.batch_end) = (Some((segment, source)), 0, 0);
+        }
+        let Some((_, source)) = &mut self.current_segment else { return Ok(None) };
+        let (at, len) = (self.at, WINDOW_BYTES.min(self.batch_end - self.at));
+        source.retry_if_truncated(|source| source.window(at, len).map(|_| ()))?;
+        let window = source.window(at, len)?;
+        Ok(Some(&window[..window.len().min(len as usize)]))
+    }
+
+    /// Whether the current position is in a batch or in damaged bytes. False at the end of the
+    /// segment.
+    fn is_in_batch(&mut self) -> Result<bool, Failure> {
+        let Some((_, source)) = &mut self.current_segment else { return Ok(false) };
+        if self.at < self.batch_end {
+            return Ok(self.at < source.len());
+        }
+        let at = self.at;
+        let end = source.retry_if_truncated(|source| {
+            let window = source.window(at, BATCH_HEADER_LEN as u64)?;
+            let header = &window[..window.len().min(BATCH_HEADER_LEN)];
+            let length = BatchHeader::parse(header).map(|header| header.batch_length);
+            if first_nonzero(header).is_none() && source.is_zero_to_end(at)? {
+                return Ok(None);
+            }
+            Ok(Some(length.map_or(u64::MAX, |length| at + length)))
+        })?;
+        self.batch_end = end.unwrap_or(self.batch_end);
+        Ok(end.is_some())
+    }
+
+    /// Returns the length of the sparse-file hole at the current position. Returns 0 unless an
+    /// invalid batch header was found in this segment, because holes are skipped only in damaged
+    /// data.
+    fn hole_len(&self) -> u64 {
+        match &self.current_segment {
+            Some((_, source)) if self.batch_end == u64::MAX => source.next_data(self.at) - self.at,
+            _ => 0,
+        }
+    }
+
+    fn advance(&mut self, len: usize) {
+        self.at += len as u64;
+        self.matched_bytes += len as u64;
+    }
+
+    /// Describes the byte at the current position.
+    fn describe_position(&mut self, session: &Session) -> Result<DifferenceSide, Failure> {
+        let dir = self.partition.dir.clone();
+        if self.next_bytes(session)?.is_none() {
+            return Ok(DifferenceSide { path: dir, location: None });
+        }
+        let (partition, at) = (self.partition, self.at);
+        let Some((segment, source)) = &mut self.current_segment else {
+            return Ok(DifferenceSide { path: dir, location: None });
+        };
+        let durable = durable_mark::DurableState::unknown();
+        let facts = durable_mark::segment_facts(partition, segment, &durable);
+        let index = Index::open(&segment.path, segment.links, session.access);
+        let start = match index {
+            Some(mut index) => index.seek_at_or_before(source, facts, at, u64::MAX)?,
+            None => None,
+        };
+        let start = start.unwrap_or(BatchBoundary::segment_start(facts));
+        let byte_location =
+            source.retry_if_truncated(|source| location(source, facts, start, at))?;
+        Ok(DifferenceSide { path: segment.path.clone(), location: Some(byte_location) })
+    }
+}
+
+/// Finds the message and the field that the byte at `at` belongs to.
+fn location(
+    source: &mut Source,
+    facts: SegmentFacts,
+    start: BatchBoundary,
+    at: u64,
+) -> Result<ByteLocation, Failure> {
+    let mut location = ByteLocation::outside_batch(at);
+    walk_from(source, facts, start, &mut |event| {
+        let WalkEvent::Batch { at: batch_start, batch, .. } = event else {
+            return Ok(Flow::Continue);
+        };
+        if batch_start + batch.header().batch_length <= at {
+            return Ok(Flow::Continue);
+        }
+        if batch_start <= at {
+            location.locate_in_batch(&batch, batch_start);
+        }
+        Ok(Flow::Stop)
+    })?;
+    let window = source.window(at, SHOWN_BYTES as u64)?;
+    location.bytes = window[..window.len().min(SHOWN_BYTES)].to_vec();
+    source.check_not_truncated()?;
+    Ok(location)
+}
+
+/// One side of a difference.
+pub(super) struct DifferenceSide {
+    path: PathBuf,
+    /// `None` if this side's log has ended.
+    location: Option<ByteLocation>,
+}
+
+impl DifferenceSide {
+    pub(super) fn has_ended(&self) -> bool {
+        self.location.is_none()
+    }
+}
+
+/// The position of a byte, and the message and field that it belongs to.
+struct ByteLocation {
+    position: u64,
+    /// The offset of the message. For a byte in a batch header, the batch's base offset.
+    offset: Option<u64>,
+    /// The name of the field, if the byte is in a valid batch.
+    field: Option<&'static str>,
+    /// The field's value, as text.
+    value: String,
+    /// The bytes that start at `position`.
+    bytes: Vec<u8>,
+}
+
+impl ByteLocation {
+    fn outside_batch(position: u64) -> ByteLocation {
+        let (value, bytes) = ("not in a valid batch".to_string(), Vec::new());
+        ByteLocation { position, offset: None, field: None, value, bytes }
+    }
+
+    /// Fills in the offset, field and value from `batch`, which contains the byte and starts at
+    /// file position `batch_start`.
+    fn locate_in_batch(&mut self, batch: &Batch<'_>, batch_start: u64) {
+        let at = (self.position - batch_start) as usize;
+        let holds = |piece: &Piece| piece.at <= at && at < piece.at + piece.len;
+        let base = batch.header().base_offset;
+        self.offset = Some(base);
+        let mut delta = None;
+        annotate::annotate_batch(batch.bytes(), &mut |piece| {
+            if holds(&piece) {
+                self.field = Some(piece.name);
+                if let Part::Frame(index) = piece.part {
+                    delta = Some(index);
+                }
+                self.value = piece.value;
+            }
+        });
+        if let Some(index) = delta {
+            let frame = batch.frames().nth(index as usize);
+            self.offset = frame.map(|frame| base.saturating_add(u64::from(frame.offset_delta())));
+        }
+    }
+}
+
+pub(super) fn print_difference(
+    session: &mut Session,
+    compared: u64,
+    a: &DifferenceSide,
+    b: &DifferenceSide,
+) -> Result<(), Failure> {
+    let style = session.style;
+    let named = [a, b].into_iter().filter_map(|side| side.location.as_ref());
+    let what = named.clone().find_map(|location| location.field.zip(location.offset));
+    let what = match what {
+        Some((field, offset)) => format!("logs differ in {field} at offset {offset}"),
+        None => "logs differ".to_string(),
+    };
+    let out = &mut session.out;
+    writeln!(out, "{}, after {compared} identical bytes", style.paint(Colour::Error, what))?;
+    for (name, side) in [("A", a), ("B", b)] {
+        let path = EscapedPath(&side.path);
+        match &side.location {
+            None => writeln!(out, "  {name} {path}: end of log")?,
+            Some(location) => {
+                let hex: Vec<String> = location.bytes.iter().map(|b| format!("{b:02x}")).collect();
+                let (position, hex) = (location.position, hex.join(" "));
+                let field = location.field.map_or(String::new(), |field| format!("{field} "));
+                writeln!(out, "  {name} {path} at {position}: {field}{}", location.value)?;
+                writeln!(out, "    {hex}")?;
+            }
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn json_document((compared, sides): &ByteComparison) -> Value {
+    let sides = sides.as_ref();
+    json!({
+        "schema": SCHEMA,
+        "equal": sides.is_none(),
+        "bytes": compared,
+        "a": sides.map(|(a, _)| side_json(a)),
+        "b": sides.map(|(_, b)| side_json(b)),
+    })
+}
+
+fn side_json(side: &DifferenceSide) -> Value {
+    let location = side.location.as_ref();
+    json!({
+        "path": side.path.to_string_lossy(),
+        "ended": location.is_none(),
+        "position": location.map(|location| location.position),
+        "offset": location.and_then(|location| location.offset),
+        "field": location.and_then(|location| location.field),
+        "value": location.map_or("", |location| &location.value),
+        "hex": Hex(location.map_or(&[], |location| &location.bytes)),
+    })
+}

@@ -1,0 +1,296 @@
+//! The table of what each option applies to, and the checks that follow from it.
+//!
+//! Every option must be in the table, which a test checks. A new combination of options that makes
+//! no sense should be refused with clap's `conflicts_with` or `requires`. If a released version
+//! accepts the combination, refusing it would break compatibility, so it gets an `IgnoredIf` rule
+//! here, which causes a warning.
+
+use std::path::PathBuf;
+
+use clap::ArgMatches;
+use clap::parser::ValueSource;
+
+use crate::failure::Failure;
+use crate::output::{protected_paths, destination};
+use crate::source::input;
+
+use Effect::{Always, IgnoredIf, Input, Output};
+
+/// How an argument takes effect.
+enum Effect {
+    /// The argument takes effect in every combination that clap accepts.
+    Always,
+    /// The argument names something that the command reads.
+    Input,
+    /// The argument names a file that the command creates.
+    Output,
+    /// The option is ignored if the function returns true. The text is the end of the resulting
+    /// warning.
+    IgnoredIf(fn(&Invocation<'_>) -> bool, &'static str),
+}
+
+/// A comma-separated list of commands, a comma-separated list of argument ids, and their effect.
+/// All matching rows apply.
+type Row = (&'static str, &'static str, Effect);
+
+const SELECTING_COMMANDS: &str = "show,follow,stats,extract";
+/// The commands that open no segment, index or journal.
+const COMMANDS_WITHOUT_FILES: &str = "bucket,decode,schema,completions,man";
+const NOT_APPLICABLE: Effect = IgnoredIf(|_| true, "has no effect on this command; omit it");
+
+const TABLE: &[Row] = &[
+    // Paths.
+    (
+        "ls,show,stats,offsets,extract,verify,journal,repair,index check,index rebuild,index show",
+        "paths",
+        Input,
+    ),
+    ("follow,hex", "path", Input),
+    ("diff", "a,b", Input),
+    ("bucket", "url", Input),
+    ("extract", "output", Output),
+    ("stats", "svg", Output),
+    // Global options. `--color` causes a warning only with the value `always`.
+    (COMMANDS_WITHOUT_FILES, "no_mmap,direct", NOT_APPLICABLE),
+    (
+        "ls,show,follow,hex,stats,offsets,diff,extract,verify,journal,repair,index check,\
+         index rebuild,index show",
+        "no_mmap",
+        Always,
+    ),
+    ("follow,offsets", "direct", Always),
+    (
+        "ls,show,hex,stats,diff,extract,verify,journal,index check,index show",
+        "direct",
+        IgnoredIf(
+            |it| it.paths(is_input).iter().any(|path| input::needs_temporary_copy(path)),
+            "has no effect on pipes and compressed files, which are copied; pass a plain file",
+        ),
+    ),
+    (
+        "repair",
+        "direct",
+        IgnoredIf(|_| true, "has no effect on repair; use verify --direct to check the files"),
+    ),
+    (
+        "index rebuild",
+        "direct",
+        IgnoredIf(
+            |it| it.has_any("apply"),
+            "applies to the check, but not to the rebuilding; omit it",
+        ),
+    ),
+    (
+        "hex,stats,offsets,diff,extract,verify,bucket,repair,index check,index rebuild,index show,\
+         decode,schema,completions,man",
+        "wide",
+        NOT_APPLICABLE,
+    ),
+    (
+        "extract,verify,bucket,repair,index check,index rebuild,decode,schema,completions,man",
+        "color",
+        NOT_APPLICABLE,
+    ),
+    ("ls,show,follow,journal", "wide", TEXT_ONLY),
+    ("ls,show,follow,journal,hex,stats,offsets,diff,index show", "color", TEXT_ONLY),
+    (
+        "journal",
+        "wide,color",
+        IgnoredIf(|it| !it.has_any("messages,payload"), "applies only to messages; add --messages"),
+    ),
+    (
+        "stats",
+        "color",
+        IgnoredIf(
+            |it| it.paths(is_output).iter().any(|path| destination::is_stdout(path)),
+            "has no effect on SVG; omit it",
+        ),
+    ),
+    // Selection options.
+    ("ls,show,follow,stats,offsets,extract,verify", "stream,topic,partition", Always),
+    (SELECTING_COMMANDS, "id,key,grep,not_grep", Always),
+    (
+        SELECTING_COMMANDS,
+        "ignore_case",
+        IgnoredIf(
+            |it| !it.has_any("grep,not_grep"),
+            "applies only to --grep and --not-grep; add one",
+        ),
+    ),
+    ("show,stats,extract", "offset,time", Always),
+    (
+        "follow",
+        "offset,time",
+        IgnoredIf(
+            |it| !it.has_any("from,tail"),
+            "filters only new messages, because follow starts at the end; add --from start to \
+             include the stored ones",
+        ),
+    ),
+    // Options of single commands.
+    (
+        "ls,show,follow,hex,stats,offsets,diff,verify,journal,bucket,repair,index check,\
+         index rebuild,index show",
+        "json",
+        Always,
+    ),
+    ("ls", "summary", Always),
+    ("show,follow", "tail,messages,ndjson,payload,limit", Always),
+    ("show", "skip,reverse", Always),
+    ("follow", "from", Always),
+    ("hex", "offset,at,all", Always),
+    ("offsets", "consumer,group", Always),
+    ("diff", "shared", Always),
+    ("extract", "tail,format,pipe", Always),
+    (
+        "extract",
+        "payload",
+        IgnoredIf(
+            |it| !it.has_value("format", "ndjson"),
+            "has no effect on raw batches; add --format ndjson, or use --pipe cat for bare payloads",
+        ),
+    ),
+    // `--framing` can occur without `--pipe`, because clap ignores `requires` if the required
+    // option conflicts with an option that is present.
+    (
+        "extract",
+        "framing",
+        IgnoredIf(
+            |it| !it.has_any("pipe"),
+            "applies only to --pipe; use --pipe cat for framed payloads",
+        ),
+    ),
+    (
+        "extract",
+        "output",
+        IgnoredIf(
+            |it| {
+                it.has_value("format", "ndjson")
+                    && it.paths(is_output).iter().any(|path| path.is_dir())
+            },
+            "is a directory, so the NDJSON file is named like a segment; pass a file name",
+        ),
+    ),
+    ("verify", "level,jobs", Always),
+    ("journal", "records,messages,incarnation,payload,ndjson", Always),
+    ("bucket", "verify,segments,incarnation", Always),
+    ("repair,index rebuild", "apply", Always),
+    ("repair", "ignore_bucket", Always),
+    ("index show", "ndjson", Always),
+    ("decode", "wire_type,hex", Always),
+    ("schema", "output", Always),
+    ("completions", "shell", Always),
+    ("man", "command", Always),
+];
+
+const TEXT_ONLY: Effect =
+    IgnoredIf(|it| it.has_any("json,ndjson"), "has no effect on JSON; omit it");
+
+fn is_input(effect: &Effect) -> bool {
+    matches!(effect, Input)
+}
+
+fn is_output(effect: &Effect) -> bool {
+    matches!(effect, Output)
+}
+
+/// The argument ids of `command` with their effects.
+fn effects_of_command(command: &str) -> impl Iterator<Item = (&'static str, &'static Effect)> {
+    let rows =
+        TABLE.iter().filter(move |(commands, ..)| commands.split(',').any(|it| it == command));
+    rows.flat_map(|(_, ids, effect)| ids.split(',').map(move |id| (id, effect)))
+}
+
+/// A command with the arguments that the user has typed.
+pub(crate) struct Invocation<'a> {
+    command: String,
+    matches: &'a ArgMatches,
+}
+
+impl<'a> Invocation<'a> {
+    pub(crate) fn new(mut matches: &'a ArgMatches) -> Invocation<'a> {
+        let mut words = Vec::new();
+        while let Some((word, inner)) = matches.subcommand() {
+            words.push(word);
+            matches = inner;
+        }
+        Invocation { command: words.join(" "), matches }
+    }
+
+    /// Fails if writing an output could harm stored data. Otherwise returns warnings about ignored
+    /// options and misplaced output files.
+    pub(crate) fn check(&self) -> Result<Vec<String>, Failure> {
+        let inputs = self.paths(is_input);
+        let mut misplaced = Vec::new();
+        for output in self.paths(is_output) {
+            misplaced.extend(protected_paths::check_output(&output, &inputs)?);
+        }
+        let ignored = effects_of_command(&self.command).filter_map(|(id, effect)| match effect {
+            IgnoredIf(is_ignored, why) if self.is_requested(id) && is_ignored(self) => {
+                Some(format!("warning: --{} {why}", id.replace('_', "-")))
+            }
+            _ => None,
+        });
+        Ok(ignored.chain(misplaced).chain(protected_paths::check_stdout(&inputs)?).collect())
+    }
+
+    fn is_requested(&self, id: &str) -> bool {
+        if id == "color" { self.has_value(id, "always") } else { self.has_any(id) }
+    }
+
+    /// Whether any of the comma-separated `ids` was given on the command line. Ids that the command
+    /// does not define are allowed.
+    fn has_any(&self, ids: &str) -> bool {
+        ids.split(',').any(|id| {
+            self.matches.ids().any(|present| present == id)
+                && self.matches.value_source(id) == Some(ValueSource::CommandLine)
+        })
+    }
+
+    fn has_value(&self, id: &str, value: &str) -> bool {
+        self.matches.get_raw(id).into_iter().flatten().any(|raw| raw == value)
+    }
+
+    fn paths(&self, is_wanted: fn(&Effect) -> bool) -> Vec<PathBuf> {
+        let ids = effects_of_command(&self.command).filter(|(_, effect)| is_wanted(effect));
+        ids.filter_map(|(id, _)| self.matches.get_raw(id)).flatten().map(PathBuf::from).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use clap::{Command, CommandFactory};
+
+    use super::*;
+    use crate::commands::args::Args;
+
+    /// Collects every argument of every subcommand of `parent` into `all`, as `command: id`.
+    fn collect_arguments(parent: &Command, prefix: &str, all: &mut BTreeSet<String>) {
+        for command in parent.get_subcommands().filter(|it| it.get_name() != "help") {
+            let name = format!("{prefix}{}", command.get_name());
+            if command.has_subcommands() {
+                collect_arguments(command, &format!("{name} "), all);
+                continue;
+            }
+            let ids = command.get_arguments().map(|it| it.get_id()).filter(|id| *id != "help");
+            all.extend(ids.map(|id| format!("{name}: {id}")));
+        }
+    }
+
+    #[test]
+    fn the_table_has_exactly_the_arguments_of_every_command() {
+        let (mut program, mut defined) = (Args::command(), BTreeSet::new());
+        program.build();
+        collect_arguments(&program, "", &mut defined);
+        let commands = TABLE.iter().flat_map(|(commands, ..)| commands.split(','));
+        let listed: BTreeSet<String> = commands
+            .flat_map(|command| {
+                effects_of_command(command).map(move |(id, _)| format!("{command}: {id}"))
+            })
+            .collect();
+        let differences: Vec<_> = defined.symmetric_difference(&listed).collect();
+        assert!(differences.is_empty(), "add to TABLE, or remove from it: {differences:?}");
+    }
+}

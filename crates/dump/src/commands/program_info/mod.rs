@@ -1,0 +1,110 @@
+//! The commands that describe the program: JSON schemas of its outputs, shell completions and
+//! manual pages.
+
+pub(crate) mod args;
+
+use std::io::Write;
+use std::path::Path;
+
+use clap::CommandFactory;
+use clap_complete::Shell;
+use serde_json::{Value, json};
+
+use crate::commands::program_info::args::Output;
+use crate::commands::args::Args;
+use crate::failure::Failure;
+use crate::session::Session;
+
+const JOURNAL_SCHEMA: &str = include_str!("../../../schemas/journal.json");
+
+/// The JSON Schema of an output.
+fn schema_of(output: Output) -> String {
+    let text = match output {
+        Output::Show => {
+            let lists = [("batches", Output::ShowBatch), ("messages", Output::ShowMessage)];
+            return document_schema("show --json", &lists);
+        }
+        Output::IndexShow => {
+            return document_schema("index show --json", &[("entries", Output::IndexEntry)]);
+        }
+        Output::Verify => {
+            let verify = include_str!("../../../schemas/verify.json");
+            return with_journal_defs(verify, &["u64", "extent", "journal"]);
+        }
+        Output::Journal => JOURNAL_SCHEMA,
+        Output::Bucket => include_str!("../../../schemas/bucket.json"),
+        Output::Repair => include_str!("../../../schemas/repair.json"),
+        Output::Index => include_str!("../../../schemas/index.json"),
+        Output::IndexEntry => include_str!("../../../schemas/index-entry.json"),
+        Output::Ls => {
+            return with_journal_defs(include_str!("../../../schemas/ls.json"), &["u64", "extent"]);
+        }
+        Output::Stats => include_str!("../../../schemas/stats.json"),
+        Output::Offsets => include_str!("../../../schemas/offsets.json"),
+        Output::Hex => include_str!("../../../schemas/hex.json"),
+        Output::Diff => include_str!("../../../schemas/diff.json"),
+        Output::ShowBatch | Output::FollowBatch => include_str!("../../../schemas/show-batch.json"),
+        // All commands that print messages use the same line format.
+        Output::ShowMessage | Output::FollowMessage | Output::Extract => {
+            include_str!("../../../schemas/show-message.json")
+        }
+        Output::Decode => include_str!("../../../schemas/decode.json"),
+    };
+    text.to_owned()
+}
+
+/// Returns the schema `text`, extended with the definitions `names` from the journal's schema.
+fn with_journal_defs(text: &str, names: &[&str]) -> String {
+    let parse = |text| serde_json::from_str::<Value>(text).expect("schemas are JSON");
+    let (mut schema, journal) = (parse(text), parse(JOURNAL_SCHEMA));
+    for name in names {
+        schema["$defs"][name] = journal["$defs"][name].clone();
+    }
+    format!("{schema:#}\n")
+}
+
+/// Builds the schema of a JSON document that contains exactly one of `lists`. Each list is given by
+/// its key and by the NDJSON output whose schema its items have.
+fn document_schema(command: &str, lists: &[(&str, Output)]) -> String {
+    let forms = lists.iter().map(|&(name, line)| {
+        let mut items: Value = serde_json::from_str(&schema_of(line)).expect("schemas are JSON");
+        // The embedded schema needs its own `$id`, so that its internal references still resolve.
+        items["$id"] = json!(format!("urn:corelog-dump:{name}"));
+        let properties = json!({"schema": {"const": 1}, name: {"type": "array", "items": items}});
+        json!({"required": ["schema", name], "properties": properties})
+    });
+    let schema = json!({
+        "$schema": "https://json-schema.org/draft/2020-12/schema",
+        "title": format!("corelog-dump {command}"),
+        "type": "object",
+        "oneOf": Value::from_iter(forms),
+    });
+    format!("{schema:#}\n")
+}
+
+pub(crate) fn schema(session: &mut Session, output: Output) -> Result<(), Failure> {
+    Ok(session.out.write_all(schema_of(output).as_bytes())?)
+}
+
+pub(crate) fn completions(session: &mut Session, shell: Shell) -> Result<(), Failure> {
+    // `generate` panics on a write error, so write to memory first.
+    let mut script = Vec::new();
+    clap_complete::generate(shell, &mut Args::command(), "corelog-dump", &mut script);
+    Ok(session.out.write_all(&script)?)
+}
+
+/// Prints the manual page of the program, or of the command that these words name.
+pub(crate) fn man(session: &mut Session, words: &[String]) -> Result<(), Failure> {
+    let mut command = Args::command();
+    command.build();
+    for word in words {
+        command = match command.find_subcommand(word) {
+            Some(found) => found.clone(),
+            None => {
+                let why = "unknown command; see corelog-dump --help";
+                return Err(Failure::unusable_path(Path::new(word), why));
+            }
+        };
+    }
+    Ok(clap_mangen::Man::new(command).render(&mut session.out)?)
+}

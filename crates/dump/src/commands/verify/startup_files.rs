@@ -1,0 +1,154 @@
+//! Checks the files that a broker reads at startup, besides the partitions and the journals.
+
+use std::fmt::{self, Display};
+use std::io::ErrorKind;
+use std::path::Path;
+use std::rc::Rc;
+
+use corelog_format::broker::{
+    EnvelopeError, ROOT_PASSWORD_FILE, USERS_FILE, decode_checkpoint, decode_users,
+};
+use corelog_format::tier::{OWNER_FILE, ObjectError, Owner};
+use phc::PasswordHash;
+use serde::Serialize;
+
+use super::verdicts::verdicts;
+use crate::failure::{EscapedPath, Failure};
+use crate::scan::journal::file::Journal;
+use crate::scan::metadata_files::{self, DataDirFiles, is_lost};
+use crate::scan::walk::Verdict;
+use crate::session::Session;
+use crate::source::discover::INCOMPLETE_RESTORE_FILE;
+
+/// The path of a cluster node's Raft log, which is itself a data directory.
+const ENTRY_LOG: &str = "cluster/log";
+const INCOMPLETE_TAKE_OVER_FILE: &str = "TAKE-OVER-INCOMPLETE";
+const START_NODE_REMEDY: &str = "start this node in its cluster, which repairs it";
+
+/// A problem with a file that prevents the broker from starting, or from using a partition or its
+/// bucket.
+#[derive(Debug, Serialize)]
+pub(super) struct Fault {
+    /// Relative to the data directory.
+    file: String,
+    /// A description of the problem, and its remedy.
+    detail: String,
+}
+
+impl Display for Fault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {}", self.file, self.detail)
+    }
+}
+
+/// An optional file that is read whole and checked.
+struct StartupFile {
+    file: &'static str,
+    bytes_max: u64,
+    check: fn(&[u8]) -> Result<(), EnvelopeError>,
+    remedy: &'static str,
+}
+
+const STARTUP_FILES: [StartupFile; 4] = [
+    StartupFile {
+        file: USERS_FILE,
+        bytes_max: 32 << 20,
+        check: |bytes| decode_users(bytes).map(drop),
+        remedy: "restore it from a backup, or move it away to start with only the root user \
+                 or, with --tier, with the bucket's copy",
+    },
+    StartupFile {
+        file: ROOT_PASSWORD_FILE,
+        bytes_max: 1 << 20,
+        check: check_password_hash,
+        remedy: "move it away and start the broker with CORELOG_ROOT_PASSWORD set",
+    },
+    StartupFile {
+        file: OWNER_FILE,
+        bytes_max: 1 << 20,
+        check: |bytes| match Owner::decode(bytes) {
+            Ok(_) => Ok(()),
+            Err(ObjectError::Newer(found)) => {
+                Err(EnvelopeError::Newer { found: found.try_into().unwrap_or(u32::MAX), known: 1 })
+            }
+            Err(_) => Err(EnvelopeError::Corrupt("not an owner record")),
+        },
+        remedy: "start the broker with --tier, which restores it",
+    },
+    StartupFile {
+        file: "cluster/checkpoint",
+        bytes_max: 1 << 30,
+        check: |bytes| decode_checkpoint(bytes).map(drop),
+        remedy: START_NODE_REMEDY,
+    },
+];
+
+fn check_password_hash(bytes: &[u8]) -> Result<(), EnvelopeError> {
+    let parsed = str::from_utf8(bytes).ok().and_then(|it| PasswordHash::new(it.trim_end()).ok());
+    parsed.and_then(|it| it.hash).map(drop).ok_or(EnvelopeError::Corrupt("not a password hash"))
+}
+
+pub(super) fn check_startup_files(
+    session: &mut Session,
+    data_dir: &DataDirFiles,
+    journals: &[Rc<Journal>],
+) -> Result<Vec<Fault>, Failure> {
+    let mut faults = Vec::new();
+    let mut fault = |file: &str, detail: &str| {
+        faults.push(Fault { file: file.to_owned(), detail: detail.to_owned() })
+    };
+    let metadata = |name| data_dir.path.join(name).symlink_metadata();
+    if metadata(INCOMPLETE_RESTORE_FILE).is_ok() {
+        fault(INCOMPLETE_RESTORE_FILE, "marks an incomplete restore; run the restore again");
+    }
+    if metadata(INCOMPLETE_TAKE_OVER_FILE).is_ok() {
+        fault(
+            INCOMPLETE_TAKE_OVER_FILE,
+            "marks an incomplete take-over; run `corelog-broker tier take-over` again",
+        );
+    }
+    if metadata("LOCK").is_ok_and(|lock| !lock.is_file()) {
+        fault("LOCK", "is not a regular file; move it away");
+    }
+    if let Some(version) = data_dir.catalog.unknown_version {
+        fault("catalog.redb", &format!("has version {version}; use the release that wrote it"));
+    }
+    let newest = journals.iter().filter_map(|it| Some(it.ring.records.last()?.incarnation)).max();
+    if newest.zip(data_dir.catalog.next_incarnation).is_some_and(|(newest, next)| newest >= next) {
+        let remedy =
+            "put back the current one, or on a single node run `corelog-broker rebuild-catalog`";
+        fault("catalog.redb", &format!("is older than the journals; {remedy}"));
+    }
+    for dir in data_dir.catalog.directories().filter(|dir| is_lost(&data_dir.path.join(dir))) {
+        let remedy = "mount or restore it, or accept its loss with `corelog-broker losses`";
+        fault(&dir, &format!("is missing or empty; {remedy}"));
+    }
+    for StartupFile { file, bytes_max, check, remedy } in STARTUP_FILES {
+        // Resolve symbolic links first, because the broker also follows them for these files.
+        let path = data_dir.path.join(file);
+        let bytes = path.canonicalize().and_then(|path| metadata_files::read_small_file(&path, bytes_max));
+        match bytes.map(|bytes| bytes.map_or(Ok(()), |bytes| check(&bytes))) {
+            Ok(Ok(())) => {}
+            Ok(Err(why @ EnvelopeError::Newer { .. })) => fault(file, &why.to_string()),
+            Ok(Err(why)) => fault(file, &format!("{why}; {remedy}")),
+            Err(error) if crate::failure::is_missing(&error) => {}
+            // Only the broker's user may read the credential files, so a denied read is not a
+            // fault.
+            Err(error) if error.kind() == ErrorKind::PermissionDenied => {
+                session.report(format_args!("{}: not checked: {error}", EscapedPath(&path)))?;
+            }
+            Err(error) => fault(file, &format!("cannot be read: {error}; {remedy}")),
+        }
+    }
+    if is_data_dir_damaged(&data_dir.path.join(ENTRY_LOG)) {
+        fault(ENTRY_LOG, &format!("is damaged; {START_NODE_REMEDY}"));
+    }
+    Ok(faults)
+}
+
+fn is_data_dir_damaged(data: &Path) -> bool {
+    metadata_files::read_data_dir_files(data).is_some_and(|data_dir| {
+        data_dir.catalog_damage.is_some()
+            || verdicts(data).files.iter().any(|file| file.verdict == Verdict::Corrupt)
+    })
+}

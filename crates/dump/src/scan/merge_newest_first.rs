@@ -1,0 +1,112 @@
+//! Merges the batches of several partitions by timestamp, newest first.
+
+use std::collections::{BTreeMap, HashMap};
+use std::path::PathBuf;
+
+use corelog_format::{Batch, UnverifiedBatch};
+
+use crate::failure::Failure;
+use crate::scan::cursor::{BatchEntry, Cursor};
+use crate::scan::select::Selection;
+use crate::scan::visit::{BatchLocation, OnBatch, Order, each_batch};
+use crate::scan::walk::Flow;
+use crate::session::Session;
+use crate::source::discover::Partition;
+use crate::source::mmap::AccessPattern;
+use crate::source::{AccessOptions, Source};
+
+const OPEN_FILES_MAX: usize = 128;
+/// An open file keeps a buffer as large as its largest batch. To bound memory, all files are closed
+/// after this many bytes have been read.
+const READ_BYTES_MAX: u64 = 32 << 20;
+
+/// Like [`each_batch`], but merges the partitions by timestamp, newest first. Within a partition,
+/// offsets descend even if its timestamps do not.
+pub(crate) fn newest_first(
+    session: &mut Session,
+    partitions: &[Partition],
+    selection: &Selection,
+    on: &mut OnBatch<'_>,
+) -> Result<(), Failure> {
+    let logs: Vec<Partition> = partitions.iter().flat_map(separate_logs).collect();
+    if logs.len() == 1 && !logs[0].has_export() {
+        return each_batch(session, &logs, selection, Order::Backwards, on);
+    }
+    let cursor = |log| Cursor::new(log, selection, Order::Backwards, logs.len());
+    let mut cursors: Vec<Cursor<'_>> = logs.iter().map(cursor).collect();
+    let keyed = |log, entry: BatchEntry| ((entry.header.base_timestamp, log), entry);
+    let mut heads = BTreeMap::new();
+    for (log, cursor) in cursors.iter_mut().enumerate() {
+        heads.extend(cursor.next(session)?.map(|entry| keyed(log, entry)));
+    }
+    let (mut files, mut retried) = (OpenFiles::default(), None);
+    while let Some(((_, log), entry)) = heads.pop_last() {
+        let BatchEntry { ref file, position, journal, .. } = entry;
+        let at = BatchLocation {
+            path: &file.path,
+            position,
+            journal,
+            names: logs[log].names.as_deref(),
+        };
+        match files.read(&entry, session.access) {
+            Ok(batch) => {
+                if on(session, at, batch)? == Flow::Stop {
+                    break;
+                }
+            }
+            Err(failure) if file.is_export || retried == Some((log, entry.offsets())) => {
+                session.fail_segment(file, failure)?
+            }
+            // An engine may have moved the batch out of the journal, or deleted its segment. Look
+            // the batch up once more before reporting a failure.
+            Err(_) => {
+                (files, retried) = (OpenFiles::default(), Some((log, entry.offsets())));
+                cursors[log].restart_before(entry.offsets().end);
+            }
+        }
+        heads.extend(cursors[log].next(session)?.map(|entry| keyed(log, entry)));
+    }
+    Ok(())
+}
+
+/// Splits a partition into logs. Files without an offset in their name may overlap, so each is a
+/// separate log.
+fn separate_logs(partition: &Partition) -> Vec<Partition> {
+    let mut rest = partition.clone();
+    if rest.segments.iter().all(|it| it.named_offset.is_some()) {
+        return vec![rest];
+    }
+    let segments = std::mem::take(&mut rest.segments).into_iter();
+    segments.map(|it| Partition { segments: vec![it], ..rest.clone() }).collect()
+}
+
+#[derive(Default)]
+struct OpenFiles {
+    sources: HashMap<PathBuf, Source>,
+    read_bytes: u64,
+}
+
+impl OpenFiles {
+    /// Reads and verifies the batch of `entry` again.
+    fn read(&mut self, entry: &BatchEntry, access: AccessOptions) -> Result<Batch<'_>, Failure> {
+        let BatchEntry { file, position, header, .. } = entry;
+        if self.sources.len() > OPEN_FILES_MAX || self.read_bytes > READ_BYTES_MAX {
+            *self = OpenFiles::default();
+        }
+        self.read_bytes += header.batch_length;
+        if !self.sources.contains_key(&file.path) {
+            self.sources
+                .insert(file.path.clone(), file.open(AccessOptions { map: false, ..access })?);
+        }
+        let source = self.sources.get_mut(&file.path).expect("inserted above");
+        source.set_pattern(AccessPattern::Sparse);
+        let bytes = source.window(*position, header.batch_length)?;
+        match UnverifiedBatch::split_first(bytes).and_then(|(batch, _)| batch.verify_stored()) {
+            Ok(batch) if batch.header() == header => Ok(batch),
+            _ => Err(Failure::unusable_path(
+                &file.path,
+                "changed while being read; run the command again",
+            )),
+        }
+    }
+}

@@ -1,0 +1,365 @@
+//! Reads the files other than segments: a partition's manifest and consumer offsets, and the data
+//! directory's own files. For a file that stores its record in two slots, the state of each slot is
+//! reported separately.
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, Read};
+use std::path::{Path, PathBuf};
+
+use corelog_format::tier::OWNER_FILE;
+use corelog_format::{
+    ACCEPT_LOSS, ClockRecord, ConsumerKind, INCOMPLETE_BACKUP_FILE, JOURNAL_DIR, Manifest,
+    OFFSET_RECORD_LEN, OffsetEntry, OffsetRecord, OffsetTable, SLOT_LEN, SlotError,
+};
+
+use crate::failure::{EscapedPath, is_missing};
+use crate::scan::catalog::{self, Catalog};
+use crate::source::discover::INCOMPLETE_RESTORE_FILE;
+use crate::source::flock::{self, FlockStatus};
+
+/// The maximum length of an offset table: two slots of 16 MiB.
+const TABLE_BYTES_MAX: u64 = 32 << 20;
+/// The maximum number of Iggy's consumer offset files that are read from one directory.
+const OFFSET_FILES_MAX: usize = 100_000;
+
+/// The state of one slot of a record.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum SlotState {
+    /// Never written.
+    Empty,
+    /// Valid, with this sequence number.
+    Valid(u64),
+    /// Unusable, for this reason.
+    Damaged(String),
+}
+
+/// A record that is stored in two slots, A and B, so that a torn write leaves one intact. Holds the
+/// state of its file and its current value.
+#[derive(Debug)]
+pub(crate) enum StoredRecord<T> {
+    /// There is no such file.
+    Missing,
+    /// The file cannot be read. Holds the error message.
+    Unreadable(String),
+    /// The states of slots A and B, and the current value if a slot is valid.
+    Slots([SlotState; 2], Option<T>),
+}
+
+impl<T> StoredRecord<T> {
+    /// The name of the record's state in text and JSON output.
+    pub(crate) fn state_name(&self) -> &'static str {
+        match self {
+            StoredRecord::Missing => "missing",
+            StoredRecord::Unreadable(_) => "unreadable",
+            StoredRecord::Slots(_, Some(_)) => "ok",
+            StoredRecord::Slots([SlotState::Empty, SlotState::Empty], None) => "empty",
+            StoredRecord::Slots(_, None) => "damaged",
+        }
+    }
+
+    /// Returns a message for the read error or for each damaged slot.
+    pub(crate) fn problems(&self) -> Vec<String> {
+        match self {
+            StoredRecord::Missing => Vec::new(),
+            StoredRecord::Unreadable(why) => vec![why.clone()],
+            StoredRecord::Slots(slots, _) => {
+                let slots = slots.iter().zip(["A", "B"]);
+                slots
+                    .filter_map(|(slot, name)| match slot {
+                        SlotState::Damaged(why) => Some(format!("slot {name}: {why}")),
+                        SlotState::Empty | SlotState::Valid(_) => None,
+                    })
+                    .collect()
+            }
+        }
+    }
+
+    /// Whether the file is unreadable or damaged and has no usable slot.
+    pub(crate) fn is_lost(&self) -> bool {
+        self.value().is_none() && !self.problems().is_empty()
+    }
+
+    pub(crate) fn value(&self) -> Option<&T> {
+        match self {
+            StoredRecord::Slots(_, value) => value.as_ref(),
+            _ => None,
+        }
+    }
+
+    /// Reads the file at `path`. `slot_b_start` maps the file's length to the start of slot B, and
+    /// `pick` decodes the record from both slots. Each slot is also checked alone, as if the other
+    /// had never been written.
+    fn read(
+        path: &Path,
+        len_max: u64,
+        slot_b_start: impl Fn(usize) -> usize,
+        pick: impl Fn(&[u8], &[u8]) -> Result<Option<T>, SlotError>,
+        sequence: impl Fn(&T) -> u64,
+    ) -> StoredRecord<T> {
+        let bytes = match read_small_file(path, len_max) {
+            Ok(Some(bytes)) => bytes,
+            Ok(None) => return StoredRecord::Missing,
+            Err(error) => return StoredRecord::Unreadable(format!("cannot be read: {error}")),
+        };
+        let (a, b) = bytes.split_at(slot_b_start(bytes.len()).min(bytes.len()));
+        let b = &b[..b.len().min(a.len())];
+        let zeros = |len| vec![0; len];
+        let alone = |picked: Result<Option<T>, SlotError>, of: usize| match picked {
+            Ok(None) => SlotState::Empty,
+            Ok(Some(record)) => SlotState::Valid(sequence(&record)),
+            Err(SlotError::BothDamaged { faults, .. }) => {
+                SlotState::Damaged(faults[of].to_string())
+            }
+            Err(other) => SlotState::Damaged(other.to_string()),
+        };
+        let slots = [alone(pick(a, &zeros(a.len())), 0), alone(pick(&zeros(b.len()), b), 1)];
+        StoredRecord::Slots(slots, pick(a, b).ok().flatten())
+    }
+}
+
+/// Reads a small regular file, or returns `None` if it does not exist. Links are not followed.
+pub(crate) fn read_small_file(path: &Path, len_max: u64) -> io::Result<Option<Vec<u8>>> {
+    match fs::symlink_metadata(path) {
+        Err(error) if is_missing(&error) => return Ok(None),
+        Err(error) => return Err(error),
+        Ok(metadata) if !metadata.is_file() => return Err(io::Error::other("not a regular file")),
+        Ok(metadata) if metadata.len() > len_max => {
+            return Err(io::Error::other(format!(
+                "{} bytes, too long for a record",
+                metadata.len()
+            )));
+        }
+        Ok(_) => {}
+    }
+    let mut bytes = Vec::new();
+    File::open(path)?.take(len_max).read_to_end(&mut bytes)?;
+    Ok(Some(bytes))
+}
+
+/// Reads the manifest of the partition in `dir`.
+pub(crate) fn read_manifest(dir: &Path) -> StoredRecord<Manifest> {
+    let pick = |a: &[u8], b: &[u8]| Ok(Manifest::pick(a, b)?.map(|(manifest, _)| manifest));
+    StoredRecord::read(
+        &dir.join("manifest"),
+        1 << 20,
+        |_| SLOT_LEN,
+        pick,
+        |manifest| manifest.sequence,
+    )
+}
+
+/// Reads the consumer offsets of the partition in `dir`.
+pub(crate) fn read_offset_table(dir: &Path) -> StoredRecord<OffsetTable> {
+    // `OffsetTable::pick` takes the whole file and splits it in half, so pad both slots to the same
+    // length.
+    let pick = |a: &[u8], b: &[u8]| {
+        let len = a.len().max(b.len());
+        let whole = |slot: &[u8]| [slot, &vec![0; len - slot.len()]].concat();
+        let file = [whole(a), whole(b)].concat();
+        Ok(OffsetTable::pick(&file)?.map(|(table, ..)| table))
+    };
+    let path = dir.join("consumer_offsets");
+    StoredRecord::read(&path, TABLE_BYTES_MAX, |len| len / 2, pick, |table| table.sequence)
+}
+
+/// A summary of the consumer offset files that an Iggy server has written in a partition: the
+/// number of readable files, their highest offset, and the problems with the other files.
+#[derive(Debug, Default)]
+pub(crate) struct ReferenceOffsets {
+    pub(crate) files: u64,
+    pub(crate) highest: Option<u64>,
+    /// The offsets from files whose name is a numeric id.
+    pub(crate) entries: Vec<OffsetEntry>,
+    pub(crate) problems: Vec<String>,
+}
+
+/// Reads `offsets/consumers` and `offsets/groups`.
+pub(crate) fn read_reference_offsets(dir: &Path) -> ReferenceOffsets {
+    let mut found = ReferenceOffsets::default();
+    for (kind, owner) in
+        [("consumers", ConsumerKind::Consumer), ("groups", ConsumerKind::ConsumerGroup)]
+    {
+        let dir = dir.join("offsets").join(kind);
+        let Ok(entries) = fs::read_dir(&dir) else { continue };
+        let mut paths: Vec<PathBuf> =
+            entries.flatten().map(|entry| entry.path()).take(OFFSET_FILES_MAX).collect();
+        paths.sort();
+        for path in paths {
+            let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+            let mut add_problem =
+                |why: String| found.problems.push(format!("{kind}/{name}: {why}"));
+            match read_small_file(&path, 2 * OFFSET_RECORD_LEN as u64) {
+                Ok(Some(bytes)) => match OffsetRecord::decode(&bytes) {
+                    Ok(record) => {
+                        found.files += 1;
+                        let entry = |id| OffsetEntry { kind: owner, id, offset: record.offset };
+                        found.entries.extend(name.parse().map(entry));
+                        found.highest = found.highest.max(Some(record.offset));
+                    }
+                    Err(why) => add_problem(why.to_string()),
+                },
+                Ok(None) => {}
+                Err(error) => add_problem(format!("cannot be read: {error}")),
+            }
+        }
+    }
+    found
+}
+
+/// Whether the partition in `dir` is lost: the directory is missing or has neither a manifest nor a
+/// segment, and no marker shows that the loss was accepted.
+pub(crate) fn is_lost(dir: &Path) -> bool {
+    match dir.read_dir() {
+        Ok(entries) => !entries.flatten().map(|entry| entry.file_name()).any(|name| {
+            name == "manifest" || name == ACCEPT_LOSS || name.as_encoded_bytes().ends_with(b".log")
+        }),
+        Err(error) => matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory),
+    }
+}
+
+/// The state of a data directory's own files, apart from its streams.
+#[derive(Debug)]
+pub(crate) struct DataDirFiles {
+    pub(crate) path: PathBuf,
+    pub(crate) lock: LockFileState,
+    pub(crate) clock: StoredRecord<ClockRecord>,
+    /// The length of the catalog file, or `None` if it is missing.
+    pub(crate) catalog_bytes: Option<u64>,
+    /// The reason why the catalog could not be read.
+    pub(crate) catalog_damage: Option<String>,
+    /// The contents of the catalog, or an empty catalog if it could not be read.
+    pub(crate) catalog: Catalog,
+    /// Set if the directory is a backup that was not completed.
+    pub(crate) incomplete: Option<IncompleteBackup>,
+}
+
+/// A data directory that is a backup which was interrupted or is still being written.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
+#[error(
+    "{}: incomplete backup (it contains {}); unless the backup is still running, delete it and \
+     take a new one",
+    EscapedPath(.0),
+    INCOMPLETE_BACKUP_FILE
+)]
+pub(crate) struct IncompleteBackup(PathBuf);
+
+impl IncompleteBackup {
+    /// Returns `Some` if the data directory `dir` is marked as an incomplete backup.
+    pub(crate) fn at(dir: &Path) -> Option<IncompleteBackup> {
+        let is_marked = fs::symlink_metadata(dir.join(INCOMPLETE_BACKUP_FILE)).is_ok();
+        is_marked.then(|| IncompleteBackup(dir.to_path_buf()))
+    }
+}
+
+/// The incomplete backup that the partition in `dir` belongs to, if any.
+pub(crate) fn enclosing_incomplete_backup(dir: &Path) -> Option<IncompleteBackup> {
+    IncompleteBackup::at(&data_dir(dir)?)
+}
+
+/// The state of a data directory's lock file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum LockFileState {
+    /// There is no lock file: no engine has opened the directory.
+    Missing,
+    /// No engine that is visible to this process holds the lock.
+    Free,
+    /// An engine holds the lock.
+    Held,
+}
+
+impl LockFileState {
+    /// The name used in text and JSON output.
+    pub(crate) const fn as_str(self) -> &'static str {
+        match self {
+            LockFileState::Missing => "missing",
+            LockFileState::Free => "free",
+            LockFileState::Held => "held",
+        }
+    }
+}
+
+/// Returns the data directory that contains the partition in `dir`, six levels above it.
+pub(crate) fn data_dir(dir: &Path) -> Option<PathBuf> {
+    // If the partition is a link to another disk, only the unresolved path leads to the data
+    // directory.
+    let spellings = [std::path::absolute(dir), fs::canonicalize(dir)];
+    fs::canonicalize(spellings.into_iter().flatten().find_map(|dir| data_dir_from_layout(&dir))?)
+        .ok()
+}
+
+fn data_dir_from_layout(dir: &Path) -> Option<PathBuf> {
+    let mut names = dir.ancestors().skip(1).step_by(2);
+    let levels = ["partitions", "topics", "streams"];
+    let fits = levels
+        .iter()
+        .all(|level| names.next().and_then(Path::file_name).is_some_and(|name| name == *level));
+    if fits { dir.ancestors().nth(6).map(Path::to_path_buf) } else { None }
+}
+
+/// Reads the files of the data directory at `path`. Returns `None` if it has none of an engine's
+/// files.
+pub(crate) fn read_data_dir_files(path: &Path) -> Option<DataDirFiles> {
+    let metadata_of = |name: &str| fs::symlink_metadata(path.join(name)).ok();
+    let lock = match metadata_of("LOCK") {
+        None => LockFileState::Missing,
+        Some(_) if flock::flock_status_at(&path.join("LOCK")) == FlockStatus::Locked => {
+            LockFileState::Held
+        }
+        Some(_) => LockFileState::Free,
+    };
+    let pick = |a: &[u8], b: &[u8]| Ok(ClockRecord::pick(a, b)?.map(|(clock, _)| clock));
+    let clock = StoredRecord::read(
+        &path.join("clock"),
+        1 << 20,
+        |_| SLOT_LEN,
+        pick,
+        |clock| clock.sequence,
+    );
+    let catalog_bytes = metadata_of("catalog.redb").map(|metadata_of| metadata_of.len());
+    let is_restoring = metadata_of(INCOMPLETE_RESTORE_FILE).is_some();
+    let has_engine_files = lock != LockFileState::Missing
+        || catalog_bytes.is_some()
+        || metadata_of(JOURNAL_DIR).is_some()
+        || metadata_of(OWNER_FILE).is_some()
+        || is_restoring
+        || !matches!(clock, StoredRecord::Missing);
+    let incomplete = IncompleteBackup::at(path);
+    (has_engine_files || incomplete.is_some()).then(|| {
+        // A backup or restore writes its catalog last. While it is incomplete, a missing catalog is
+        // therefore expected, and is not reported as damage.
+        let listed = match incomplete.is_some() || is_restoring {
+            true => Ok(Catalog::default()),
+            false => catalog::read(&path.join("catalog.redb"), lock == LockFileState::Held),
+        };
+        let (catalog, catalog_damage) = (listed.clone().unwrap_or_default(), listed.err());
+        DataDirFiles {
+            path: path.to_path_buf(),
+            lock,
+            clock,
+            catalog_bytes,
+            catalog_damage,
+            catalog,
+            incomplete,
+        }
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_data_directory_is_found_from_a_partition_path() {
+        let root = std::env::temp_dir().join(format!("corelog-dump-home-{}", std::process::id()));
+        let dir = root.join("streams/1/topics/2/partitions/3");
+        fs::create_dir_all(&dir).expect("directories");
+        let root = fs::canonicalize(&root).expect("it is there");
+        assert_eq!(data_dir(&dir).as_deref(), Some(&*root));
+        assert_eq!(data_dir(dir.parent().expect("a parent")), None);
+        assert!(read_data_dir_files(&root).is_none(), "nothing of an engine is there");
+        fs::write(root.join("LOCK"), b"").expect("written");
+        let files = read_data_dir_files(&root).expect("an engine was there");
+        assert_eq!((files.lock, files.clock.state_name()), (LockFileState::Free, "missing"));
+        fs::remove_dir_all(&root).expect("removed");
+    }
+}

@@ -1,0 +1,136 @@
+//! Replicates the catalog: a leader plans each change, and every node applies the resulting rows.
+
+use std::sync::Arc;
+
+use corelog_shard::PartitionId;
+
+use crate::api::catalog::Catalog;
+use crate::api::pending_change::Change;
+use crate::api::engine_control::EngineControl;
+use crate::catalog::{CatalogModel, ChangeError, ChangePlan};
+
+pub(super) type Proposer = Arc<dyn Fn(Proposal) + Send + Sync>;
+
+type CompletionCallback = Box<dyn FnOnce(Result<(), ChangeError>) + Send>;
+type Planner = Box<dyn FnOnce(Result<(), ChangeError>) -> Option<Planned> + Send>;
+
+/// A change that was requested through [`Catalog::proposing`]. If it is dropped, its caller gets `Closed`.
+pub struct Proposal(Planner);
+
+/// A [`Proposal`] whose ids, incarnations and times are chosen. If it is dropped, its caller gets `Closed`.
+pub struct Planned {
+    rows: Vec<u8>,
+    finish: CompletionCallback,
+}
+
+impl Proposal {
+    pub(super) fn new<T: Send + 'static>(
+        control: &Arc<EngineControl>,
+        plan: impl FnOnce(&CatalogModel) -> Result<(T, ChangePlan), ChangeError> + Send + 'static,
+    ) -> (Proposal, oneshot::Receiver<Result<T, ChangeError>>) {
+        let ((done, receiver), control) = (oneshot::channel(), Arc::clone(control));
+        let planner = move |allowed: Result<(), ChangeError>| {
+            let planned = allowed.and_then(|()| {
+                let model = control.catalog.model();
+                let (value, plan) = plan(&model)?;
+                plan.check_backup(&control.backing_up)?;
+                Ok((value, model.encode_proposal(&plan)))
+            });
+            match planned {
+                Ok((value, rows)) => {
+                    let finish =
+                        move |result: Result<(), _>| drop(done.send(result.map(|()| value)));
+                    Some(Planned { rows, finish: Box::new(finish) })
+                }
+                Err(error) => {
+                    drop(done.send(Err(error)));
+                    None
+                }
+            }
+        };
+        (Proposal(Box::new(planner)), receiver)
+    }
+
+    /// Plans the change on the catalog as it is now, without changing it. If the change is invalid, its
+    /// caller gets the error and this returns `None`.
+    pub fn plan(self) -> Option<Planned> {
+        (self.0)(Ok(()))
+    }
+
+    /// Fails the change: its caller receives `error`.
+    pub fn refuse(self, error: ChangeError) {
+        (self.0)(Err(error));
+    }
+}
+
+impl Planned {
+    /// Returns the encoded change, to pass to [`Catalog::apply`] on every node.
+    pub fn rows(&self) -> &[u8] {
+        &self.rows
+    }
+
+    /// Completes the change: its caller receives `result`.
+    pub fn finish(self, result: Result<(), ChangeError>) {
+        (self.finish)(result);
+    }
+}
+
+impl Catalog {
+    /// A handle that passes its changes to `proposer` instead of applying them: see
+    /// [`replication`](crate::replication). `proposer` runs on the caller's thread and must not
+    /// block.
+    #[must_use]
+    pub fn proposing(&self, proposer: impl Fn(Proposal) + Send + Sync + 'static) -> Catalog {
+        let mut catalog = self.clone();
+        catalog.proposer = Some(Arc::new(proposer));
+        catalog
+    }
+
+    /// Applies the change encoded in [`Planned::rows`], and records `index`, its position in the
+    /// embedder's log, in the same transaction. An `index` at or below [`Catalog::applied`] changes
+    /// nothing.
+    ///
+    /// # Errors
+    /// `Outdated` if it was not planned on this state of the catalog; see also [`ChangeError`].
+    pub fn apply(&self, index: u64, rows: Vec<u8>) -> Change<()> {
+        Change::new(self.control.replicate(move |model| model.plan_proposed(index, &rows)))
+    }
+
+    /// The index of the last applied change; `None` until the first [`Catalog::import`].
+    pub fn applied(&self) -> Option<u64> {
+        self.control.catalog.model().applied_index
+    }
+
+    /// A counter that rises with each partition that a change opens, closes or removes. It distinguishes a
+    /// long change from a stalled one.
+    pub fn progress(&self) -> u64 {
+        self.control.reconciler.progress()
+    }
+
+    /// Returns the whole catalog, encoded, with the index from [`Catalog::applied`] (0 if there is
+    /// none).
+    pub fn export(&self) -> Vec<u8> {
+        self.control.catalog.model().export()
+    }
+
+    /// Makes this catalog equal to an exported one, in one transaction. **Partitions that it does
+    /// not list are deleted**; the others keep their messages. Group memberships end.
+    ///
+    /// Importing a catalog's own export marks it as replicated, after which older releases refuse
+    /// to open it.
+    pub fn import(&self, export: Vec<u8>) -> Change<()> {
+        Change::new(self.control.replicate(move |model| model.plan_import(&export)))
+    }
+
+    /// The number that distinguishes a partition from every other that had or will have its id. A purge
+    /// changes it. It is equal on all replicas.
+    pub fn incarnation(&self, partition: PartitionId) -> Option<u64> {
+        self.control.catalog.model().incarnation(partition)
+    }
+
+    /// Every partition with its [incarnation](Catalog::incarnation), by id.
+    pub fn incarnations(&self) -> Vec<(PartitionId, u64)> {
+        let entries = self.control.catalog.model().entries();
+        entries.into_iter().map(|entry| (entry.id, entry.incarnation)).collect()
+    }
+}

@@ -1,0 +1,230 @@
+//! Engine-wide operations: changing the catalog, and collecting statistics from all shards.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+
+use corelog_runtime::{MemoryUse, Runtime};
+use corelog_shard::{Call, ControlError, PartitionId, Scope, ShardStats, Shards, Unavailable};
+use corelog_storage::{Figures, OpenReport};
+
+use crate::api::shard_context::ShardContext;
+use crate::api::error::ReopenError;
+use crate::api::stats::EngineStats;
+use crate::catalog::{
+    CatalogHandle, CatalogModel, CatalogQueueError, CatalogWriter, ChangeError, ChangePlan,
+};
+use crate::jobs::user_tasks::JobQueue;
+use crate::lifecycle::reconcile::Reconciler;
+use crate::lifecycle::scrub_record::ScrubStatus;
+use crate::lifecycle::tier::worker::TierWorker;
+use crate::observe::{Events, IoStats, Latencies, PanicStats};
+
+/// The engine state that all clients share.
+pub(crate) struct EngineControl {
+    pub(crate) shards: Shards,
+    pub(crate) job_queues: Arc<[JobQueue<ShardContext>]>,
+    pub(crate) catalog: CatalogHandle,
+    pub(crate) tiering: Option<TierWorker>,
+    pub(crate) reconciler: Arc<Reconciler>,
+    pub(crate) panics: Arc<PanicStats>,
+    pub(crate) coordinator: corelog_storage::CoordinatorSlot,
+    /// Whether a backup is running, during which no partition may be deleted or purged.
+    pub(crate) backing_up: Arc<AtomicBool>,
+    pub(crate) scrub: Mutex<Option<ScrubStatus>>,
+    pub(crate) direct_io: bool,
+    pub(crate) runtime: Runtime,
+    pub(crate) events: Events,
+}
+
+/// A pending request for one shard's statistics.
+pub(crate) struct PendingShardStats {
+    stats: Call<ShardStats, ControlError>,
+    runtime_stats: oneshot::Receiver<ShardRuntimeStats>,
+}
+
+/// The statistics of one shard's runtime.
+pub(crate) struct ShardRuntimeStats {
+    pub(crate) memory: MemoryUse,
+    pub(crate) latencies: Latencies,
+    pub(crate) io: IoStats,
+}
+
+impl PendingShardStats {
+    pub(crate) async fn receive(self) -> Result<(ShardStats, ShardRuntimeStats), ControlError> {
+        let stats = self.stats.await?;
+        let report =
+            self.runtime_stats.await.map_err(|_| ControlError::from(Unavailable::Closed))?;
+        Ok((stats, report))
+    }
+
+    pub(crate) fn wait(self) -> Result<(ShardStats, ShardRuntimeStats), ControlError> {
+        let stats = self.stats.wait()?;
+        let report =
+            self.runtime_stats.recv().map_err(|_| ControlError::from(Unavailable::Closed))?;
+        Ok((stats, report))
+    }
+}
+
+impl EngineControl {
+    /// Queues a catalog change. The catalog's thread commits it and then opens or removes the
+    /// affected partitions, so the change completes even if the caller drops the result.
+    pub(crate) fn change<T: Send + 'static>(
+        &self,
+        plan: impl FnOnce(&CatalogModel) -> Result<(T, ChangePlan), ChangeError> + Send + 'static,
+    ) -> Result<oneshot::Receiver<Result<T, ChangeError>>, ChangeError> {
+        let is_lazy = self.reconciler.journals().defers_directories();
+        let plan = move |model: &CatalogModel| {
+            plan(model)
+                .map(|(response, plan)| (response, plan.with_pending_directories(model, is_lazy)))
+        };
+        self.commit(plan, |response, _, _| response)
+    }
+
+    /// Like [`EngineControl::submit_catalog_change`], for a change that another node has planned
+    /// and encoded as catalog rows.
+    pub(crate) fn replicate(
+        &self,
+        plan: impl FnOnce(&CatalogModel) -> Result<ChangePlan, ChangeError> + Send + 'static,
+    ) -> Result<oneshot::Receiver<Result<(), ChangeError>>, ChangeError> {
+        let is_lazy = self.reconciler.journals().defers_directories();
+        let plan =
+            move |model: &CatalogModel| Ok(plan(model)?.collect_affected_items(model, is_lazy));
+        self.commit(plan, |affected, model, plan| affected.complete_plan(model, plan))
+    }
+
+    /// Queues a job that plans, commits and applies a change. `complete` is called with the updated
+    /// model after the commit, before any partition is opened or removed.
+    fn commit<S, T: Send + 'static>(
+        &self,
+        plan: impl FnOnce(&CatalogModel) -> Result<(S, ChangePlan), ChangeError> + Send + 'static,
+        complete: fn(S, &CatalogModel, &mut ChangePlan) -> T,
+    ) -> Result<oneshot::Receiver<Result<T, ChangeError>>, ChangeError>
+    where
+        S: 'static,
+    {
+        let (done, response) = oneshot::channel();
+        let (reconciler, backing_up) = (Arc::clone(&self.reconciler), Arc::clone(&self.backing_up));
+        let job = move |writer: &CatalogWriter| {
+            let changed = writer.change(|model| {
+                let (response, plan) = plan(model)?;
+                plan.check_backup(&backing_up)?;
+                Ok((response, plan.with_tombstones_dropped(reconciler.take_completed_deletions())))
+            });
+            let _ = done.send(changed.and_then(|(response, mut plan)| {
+                let response = complete(response, &writer.model(), &mut plan);
+                let applied = reconciler.apply_plan(&writer.model(), &plan);
+                reconciler.record_open_results(writer);
+                applied.map(|()| response)
+            }));
+        };
+        match self.catalog.submit(job) {
+            Ok(()) => Ok(response),
+            Err(CatalogQueueError::Busy) => Err(ChangeError::Busy),
+            Err(CatalogQueueError::Closed) => Err(ChangeError::Closed),
+        }
+    }
+
+    /// Queues a job that opens a partition whose earlier open or recovery failed.
+    pub(crate) fn open_failed_partition(
+        &self,
+        id: PartitionId,
+    ) -> Result<oneshot::Receiver<Result<OpenReport, ReopenError>>, ReopenError> {
+        let (done, response) = oneshot::channel();
+        let (reconciler, backing_up) = (Arc::clone(&self.reconciler), Arc::clone(&self.backing_up));
+        let job = move |writer: &CatalogWriter| {
+            // Refuse during a backup. Only the partitions that were open when the backup began know
+            // that they must keep their files until these are copied.
+            let _ = done.send(match backing_up.load(Ordering::Acquire) {
+                true => Err(Unavailable::Busy.into()),
+                false => open_failed_partition(writer, &reconciler, id),
+            });
+        };
+        match self.catalog.submit(job) {
+            Ok(()) => Ok(response),
+            Err(CatalogQueueError::Busy) => Err(Unavailable::Busy.into()),
+            Err(CatalogQueueError::Closed) => Err(Unavailable::Closed.into()),
+        }
+    }
+
+    /// Fails a reopen unless the whole log is durable. The partition stays readable in either case.
+    pub(crate) fn require_durable(
+        &self,
+        id: PartitionId,
+        report: OpenReport,
+    ) -> Result<OpenReport, ReopenError> {
+        if report.unsynced {
+            Err(ReopenError::Partition(self.reconciler.not_durable_error(id, &report)))
+        } else {
+            Ok(report)
+        }
+    }
+
+    /// Requests the statistics of the partitions in `scope` from the shards that own them.
+    pub(crate) fn request_partition_stats(
+        &self,
+        scope: Scope,
+    ) -> Vec<Call<Vec<(PartitionId, Figures)>, ControlError>> {
+        let shards = match scope {
+            Scope::Partition(id) => self.shards.owner(id)..self.shards.owner(id) + 1,
+            _ => 0..self.shards.count(),
+        };
+        shards.map(|shard| self.shards.figures(shard, scope)).collect()
+    }
+
+    /// Requests the statistics of every shard.
+    pub(crate) fn request_stats(&self, partitions: bool) -> Vec<PendingShardStats> {
+        let request = |(shard, job_queue): (usize, &JobQueue<_>)| {
+            let (done, runtime_stats) = oneshot::channel();
+            let send_stats = move |context: ShardContext| drop(done.send(context.runtime_stats()));
+            // If the job is rejected or dropped, the receiver sees a closed channel.
+            let _ =
+                job_queue.push(Box::new(|context| Box::pin(async move { send_stats(context) })));
+            let stats = match partitions {
+                true => self.shards.stats(shard),
+                false => self.shards.totals(shard),
+            };
+            PendingShardStats { stats, runtime_stats }
+        };
+        self.job_queues.iter().enumerate().map(request).collect()
+    }
+
+    pub(crate) fn assemble_stats(
+        &self,
+        responses: Vec<(ShardStats, ShardRuntimeStats)>,
+    ) -> EngineStats {
+        let (mut shards, mut memory, mut latencies, mut io) = (vec![], vec![], vec![], vec![]);
+        for (stats, report) in responses {
+            shards.push(stats);
+            memory.push(report.memory);
+            latencies.push(report.latencies);
+            io.push(report.io);
+        }
+        let (panics, panic) = self.panics.count_and_last_message();
+        EngineStats {
+            shards,
+            memory,
+            latencies,
+            io,
+            direct_io: self.direct_io,
+            runtime: self.runtime,
+            clock_failures: 0,
+            clock_failure: None,
+            panics,
+            panic,
+            scrub: *self.scrub_status(),
+            tier: self.tiering.as_ref().map(TierWorker::status),
+        }
+    }
+}
+
+fn open_failed_partition(
+    writer: &CatalogWriter,
+    reconciler: &Reconciler,
+    id: PartitionId,
+) -> Result<OpenReport, ReopenError> {
+    let entry = writer.model().entry(id);
+    let entry = entry.ok_or(Unavailable::UnknownPartition(id))?;
+    let opened = reconciler.open_all(&writer.model(), vec![entry]).pop().map(|(_, result)| result);
+    reconciler.record_open_results(writer);
+    opened.expect("one entry has one answer").map_err(ReopenError::Partition)
+}

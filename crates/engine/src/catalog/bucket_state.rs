@@ -1,0 +1,182 @@
+//! The catalog's records about its bucket, and its comparison with the catalog stored in the
+//! bucket.
+
+use std::collections::HashSet;
+use std::path::Path;
+use std::sync::{Arc, PoisonError};
+use std::time::Duration;
+
+use corelog_format::tier::{RemoteCatalog, SavedCatalog};
+use corelog_shard::PartitionId;
+
+use super::row::Row;
+use super::{
+    CatalogCopy, CatalogError, CatalogHandle, CatalogModel, CatalogWriter, now_us, remote_encoding,
+};
+
+/// The catalog's record of which data directory owns the bucket. It is stored in the same file as
+/// the catalog's rows, so its `sequence` also shows whether those rows are older than the bucket's.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct OwnerClaim {
+    pub(crate) owner: u64,
+    /// The rows include every change that was published to the bucket up to this sequence number.
+    pub(crate) sequence: u64,
+    /// The last ownership generation that this data directory held, or 0.
+    pub(crate) generation: u64,
+    /// Whether another owner of the bucket has been seen since this claim was made.
+    pub(crate) is_fenced: bool,
+}
+
+/// A snapshot of the local catalog in the bucket's format, for comparing and publishing.
+pub(crate) struct TierCatalogView {
+    /// The partitions, rows and tombstones.
+    pub(crate) catalog: RemoteCatalog,
+    pub(crate) pending_directories: Vec<u64>,
+    pub(crate) claim: Option<OwnerClaim>,
+    is_replicated: bool,
+}
+
+impl TierCatalogView {
+    pub(crate) fn from_model(model: &CatalogModel) -> TierCatalogView {
+        let mut catalog = CatalogCopy::from_model(model).to_remote();
+        // A rebuild or a take-over may have restored a deleted partition, whose tombstone must not
+        // be published.
+        let live: HashSet<u64> = catalog.partitions.iter().map(|p| p.incarnation).collect();
+        catalog.ended = model.bucket_tombstones().filter(|ended| !live.contains(ended)).collect();
+        let pending_directories = model.pending_directories.iter().copied().collect();
+        TierCatalogView {
+            catalog,
+            pending_directories,
+            claim: model.claim,
+            is_replicated: model.applied_index.is_some(),
+        }
+    }
+
+    /// Whether the bucket's catalog, `stored`, has changes that this catalog has never seen.
+    /// `expects_claim` is false if an up-to-date catalog may lack an [`OwnerClaim`], as after a
+    /// restore or an upgrade.
+    pub(crate) fn is_behind(&self, stored: &RemoteCatalog, expects_claim: bool) -> bool {
+        let (ours, theirs) = (&self.catalog.rows, &stored.rows);
+        let is_descendant = match self.claim {
+            Some(claim) => claim.sequence >= stored.sequence,
+            None => {
+                !expects_claim
+                    && remote_encoding::first_incarnation(ours) == remote_encoding::first_incarnation(theirs)
+            }
+        };
+        // A replica gets the changes that it lacks from its cluster.
+        !(is_descendant || self.is_replicated || remote_encoding::includes_all_items(ours, theirs))
+    }
+
+    /// The incarnations of `stored` that have neither a row nor a tombstone here.
+    pub(crate) fn unknown_incarnations(&self, stored: &RemoteCatalog) -> Vec<u64> {
+        let live = self.catalog.partitions.iter().map(|p| p.incarnation);
+        let known: HashSet<u64> = live.chain(self.catalog.ended.iter().copied()).collect();
+        let listed = stored.partitions.iter().map(|p| p.incarnation);
+        listed.filter(|incarnation| !known.contains(incarnation)).collect()
+    }
+
+    /// Whether `saved` is more recent than this catalog, so that a rebuild should start from
+    /// `saved`.
+    pub(crate) fn is_superseded_by(&self, saved: &RemoteCatalog) -> bool {
+        let is_later = self.claim.is_some_and(|claim| claim.sequence >= saved.sequence);
+        !self.is_replicated
+            && !is_later
+            && (self.is_behind(saved, true) || !self.unknown_incarnations(saved).is_empty())
+    }
+}
+
+impl CatalogHandle {
+    /// If this catalog is older than `saved`, suspends retention and reserves the ids that only
+    /// `saved` has, so that a rebuild loses nothing. Both last until the engine closes. Call it
+    /// before any partition opens. Returns whether the catalog is older.
+    pub(crate) fn protect_if_behind(&self, saved: &RemoteCatalog) -> bool {
+        let mut model = self.model.write().unwrap_or_else(PoisonError::into_inner);
+        if !TierCatalogView::from_model(&model).is_behind(saved, true) {
+            return false;
+        }
+        for p in &saved.partitions {
+            let id = PartitionId::new(p.stream, p.topic, p.partition);
+            if !model.has_partition(id) {
+                model.reserved_ids.insert(id);
+            }
+            if let Ok(topic) = model.topic_mut(p.stream, p.topic) {
+                topic.options_without_retention =
+                    Some(Arc::new(topic.record.options.without_retention()));
+            }
+        }
+        true
+    }
+
+    /// Makes every deletion leave a tombstone for the bucket.
+    pub(crate) fn set_tiered(&self) {
+        self.model.write().unwrap_or_else(PoisonError::into_inner).is_tiered = true;
+    }
+}
+
+impl CatalogWriter {
+    pub(crate) fn set_claim(&self, claim: OwnerClaim) -> Result<(), CatalogError> {
+        if self.model().claim == Some(claim) {
+            return Ok(());
+        }
+        self.commit_uncounted(vec![Row::Claim(claim)])
+    }
+
+    pub(crate) fn set_fenced(&self, owner: u64) -> Result<(), CatalogError> {
+        let claim = self.model().claim.unwrap_or_default();
+        self.set_claim(OwnerClaim { owner, is_fenced: true, ..claim })
+    }
+
+    /// Discards the bucket's extra partitions in one transaction: the `unknown` incarnations get
+    /// tombstones, and `claim` records that this catalog is up to date with the bucket.
+    pub(crate) fn discard_unknown(
+        &self,
+        unknown: &[u64],
+        claim: OwnerClaim,
+    ) -> Result<(), CatalogError> {
+        let tombstones = unknown.iter().map(|ended| Row::BucketTombstone(*ended, true));
+        self.commit_uncounted(tombstones.chain([Row::Claim(claim)]).collect())
+    }
+
+    /// Drops the tombstones of incarnations whose objects are deleted.
+    pub(crate) fn drop_bucket_tombstones(&self, incarnations: &[u64]) -> Result<(), CatalogError> {
+        self.commit_uncounted(
+            incarnations.iter().map(|ended| Row::BucketTombstone(*ended, false)).collect(),
+        )
+    }
+
+    /// Returns how long each incarnation in `ended` has been in its grace period, and starts the
+    /// periods that have not begun.
+    pub(crate) fn start_grace_periods(&self, ended: &[u64]) -> Vec<(u64, Duration)> {
+        let (now_us, mut rows, mut ages) = (now_us(), Vec::new(), Vec::new());
+        for &ended in ended {
+            let age_us =
+                self.model().grace_period_starts.get(&ended).and_then(|us| now_us.checked_sub(*us));
+            rows.extend(age_us.is_none().then_some(Row::GracePeriodStart(ended, now_us)));
+            ages.push((ended, Duration::from_micros(age_us.unwrap_or(0))));
+        }
+        if !rows.is_empty() {
+            // A failure only prolongs the grace periods, and the store has already logged it.
+            let _ = self.commit_uncounted(rows);
+        }
+        ages
+    }
+
+    /// Commits rows without incrementing the change count, because a counted change would be
+    /// published to the bucket again.
+    fn commit_uncounted(&self, rows: Vec<Row>) -> Result<(), CatalogError> {
+        self.store.commit(&rows, || self.model().rows())?;
+        let mut model = self.model.write().unwrap_or_else(PoisonError::into_inner);
+        rows.into_iter().try_for_each(|row| model.apply(row)).map_err(CatalogError::damaged)
+    }
+}
+
+/// Creates the catalog file `path` from the local copy of the bucket's catalog.
+pub(crate) fn create_from_saved(path: &Path, saved: &SavedCatalog) -> Result<(), CatalogError> {
+    let RemoteCatalog { owner, sequence, generation, .. } = saved.catalog;
+    let mut copy = CatalogCopy::from_remote(&saved.catalog.rows)?;
+    copy.rows.push(Row::Claim(OwnerClaim { owner, sequence, generation, is_fenced: false }));
+    copy.rows
+        .extend(saved.unmade.iter().map(|incarnation| Row::DirectoryPending(*incarnation, true)));
+    copy.write(path)
+}

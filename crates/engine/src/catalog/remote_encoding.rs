@@ -1,0 +1,161 @@
+//! The encoding of the catalog's rows for the bucket and for replicas. Each row is a tag, a key, a
+//! length and the stored record.
+
+use std::collections::HashSet;
+use std::path::Path;
+use std::sync::Arc;
+
+use corelog_format::tier::{CATALOG_KEY, RemoteCatalog, RemotePartition};
+use corelog_shard::PartitionId;
+
+use super::record::{GroupRecord, PartitionRecord, StreamRecord, TopicRecord};
+use super::row::Row;
+use super::{CatalogCopy, CatalogError, CatalogModel, row_key};
+use crate::topic::STREAMS_MAX;
+
+const FIRST_INCARNATION: u8 = 1;
+const NEXT_INCARNATION: u8 = 2;
+const STREAM: u8 = 3;
+const TOPIC: u8 = 4;
+const PARTITION: u8 = 5;
+const GROUP: u8 = 6;
+/// This tag is exchanged only between replicas, and is never written to the bucket.
+const APPLIED_INDEX: u8 = 7;
+
+impl CatalogCopy {
+    /// Returns the partitions and encoded rows to publish to the bucket.
+    pub(crate) fn to_remote(&self) -> RemoteCatalog {
+        let rows = encode(&self.rows);
+        let partitions = self.partitions.iter().map(|entry| {
+            let PartitionId { stream, topic, partition } = entry.id;
+            RemotePartition { stream, topic, partition, incarnation: entry.incarnation }
+        });
+        RemoteCatalog { partitions: partitions.collect(), rows, ..RemoteCatalog::default() }
+    }
+
+    /// Decodes the bucket's rows as the catalog of a restored data directory, in which every
+    /// partition's directory counts as created.
+    pub(crate) fn from_remote(bytes: &[u8]) -> Result<CatalogCopy, CatalogError> {
+        let damaged =
+            |why: String| CatalogError::Damaged { path: Path::new(CATALOG_KEY).into(), why };
+        let mut model =
+            CatalogModel::load(decode(bytes, damaged)?, Arc::default()).map_err(damaged)?;
+        model.directories_created_below = model.next_incarnation;
+        Ok(CatalogCopy::from_model(&model))
+    }
+}
+
+/// Encodes the rows that do not describe local files. A deleted row is encoded with an empty
+/// record.
+pub(super) fn encode(rows: &[Row]) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    for row in rows {
+        let (tag, key, record) = match row {
+            Row::FirstIncarnation(first) => (FIRST_INCARNATION, *first, None),
+            Row::NextIncarnation(next) => (NEXT_INCARNATION, *next, None),
+            Row::AppliedIndex(index) => (APPLIED_INDEX, *index, None),
+            Row::Stream { id, record } => {
+                (STREAM, (*id).into(), record.as_ref().map(StreamRecord::encode))
+            }
+            Row::Topic { stream, id, record } => {
+                (TOPIC, row_key::topic(*stream, *id).into(), record.as_ref().map(TopicRecord::encode))
+            }
+            Row::Partition { id, record } => {
+                (PARTITION, row_key::partition(*id), record.map(|record| record.encode().to_vec()))
+            }
+            Row::Group { stream, topic, id, record } => {
+                (GROUP, row_key::group(*stream, *topic, *id), record.as_ref().map(GroupRecord::encode))
+            }
+            _ => continue,
+        };
+        let record = record.unwrap_or_default();
+        bytes.push(tag);
+        bytes.extend(key.to_le_bytes());
+        bytes.extend((record.len() as u32).to_le_bytes());
+        bytes.extend(record);
+    }
+    bytes
+}
+
+pub(super) fn decode(
+    mut bytes: &[u8],
+    damaged: impl Fn(String) -> CatalogError,
+) -> Result<Vec<Row>, CatalogError> {
+    let mut rows = Vec::new();
+    while !bytes.is_empty() {
+        let (tag, key, record);
+        (tag, key, record, bytes) =
+            split_first_row(bytes).ok_or_else(|| damaged("a row is cut off".into()))?;
+        let record = Some(record).filter(|record| !record.is_empty());
+        rows.push(match tag {
+            FIRST_INCARNATION => Row::FirstIncarnation(key),
+            NEXT_INCARNATION => Row::NextIncarnation(key),
+            APPLIED_INDEX => Row::AppliedIndex(key),
+            STREAM if key >= u64::from(STREAMS_MAX) => {
+                return Err(damaged(format!("a stream has the id {key}")));
+            }
+            STREAM => Row::Stream {
+                id: key as u32,
+                record: record.map(StreamRecord::decode).transpose()?,
+            },
+            TOPIC => {
+                let (stream, id) = row_key::topic_ids(key as u32);
+                Row::Topic { stream, id, record: record.map(TopicRecord::decode).transpose()? }
+            }
+            PARTITION => {
+                let record = record.map(PartitionRecord::decode).transpose()?;
+                Row::Partition { id: row_key::partition_id(key), record }
+            }
+            GROUP => {
+                let (stream, topic, id) = row_key::group_ids(key);
+                Row::Group {
+                    stream,
+                    topic,
+                    id,
+                    record: record.map(GroupRecord::decode).transpose()?,
+                }
+            }
+            _ => return Err(damaged(format!("a row has the tag {tag}"))),
+        });
+    }
+    Ok(rows)
+}
+
+/// True if `ours` has every stream, topic, partition and group of `theirs`, unchanged.
+pub(super) fn includes_all_items(ours: &[u8], theirs: &[u8]) -> bool {
+    let ours: HashSet<_> = encoded_rows(ours).collect();
+    let mut items = encoded_rows(theirs).filter(|(tag, ..)| (STREAM..=GROUP).contains(tag));
+    items.all(|row| ours.contains(&row))
+}
+
+/// Returns the first incarnation in `rows`, which identifies the original catalog that they descend
+/// from.
+pub(super) fn first_incarnation(rows: &[u8]) -> Option<u64> {
+    encoded_rows(rows).find(|(tag, ..)| *tag == FIRST_INCARNATION).map(|(_, first, _)| first)
+}
+
+fn encoded_rows(bytes: &[u8]) -> impl Iterator<Item = (u8, u64, &[u8])> {
+    let rows = std::iter::successors(split_first_row(bytes), |(.., rest)| split_first_row(rest));
+    rows.map(|(tag, key, record, _)| (tag, key, record))
+}
+
+/// Splits off the first row. Returns its tag, key and record, and the remaining bytes.
+fn split_first_row(bytes: &[u8]) -> Option<(u8, u64, &[u8], &[u8])> {
+    let (tag, bytes) = bytes.split_first()?;
+    let (key, bytes) = bytes.split_first_chunk()?;
+    let (len, bytes) = bytes.split_first_chunk()?;
+    let (record, rest) = bytes.split_at_checked(u32::from_le_bytes(*len) as usize)?;
+    Some((*tag, u64::from_le_bytes(*key), record, rest))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stream_id_above_the_maximum_fails_to_decode() {
+        let row = |id| encode(&[Row::Stream { id, record: None }]);
+        assert!(decode(&row(STREAMS_MAX - 1), CatalogError::damaged).is_ok());
+        assert!(decode(&row(STREAMS_MAX), CatalogError::damaged).is_err());
+    }
+}

@@ -1,0 +1,185 @@
+//! Opens deferred partitions, which are those that were not opened at startup or at their creation.
+//! Each is opened on the catalog's thread, either on first use or by a background sweep.
+//!
+//! A shard holds the requests for a deferred partition and calls a wake-up callback. A helper
+//! thread then queues a catalog job, so that opening a partition never races with deleting it.
+
+use std::collections::{HashMap, VecDeque};
+use std::io;
+use std::sync::mpsc::{self, Receiver, SyncSender};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+
+use corelog_shard::{Bell, Deferred, PartitionId, Shards};
+
+use super::partition_opener::{call_with_retry, retry_while_busy};
+use crate::catalog::{CatalogJobQueue, CatalogQueueError, CatalogWriter};
+
+/// The number of partitions that are opened together in the background. The first request for an
+/// unopened partition may have to wait until one such batch is open.
+const SWEEP_BATCH_SIZE: usize = 128;
+/// The delay before retrying a job that the catalog rejected or that did not complete.
+const RETRY_DELAY: Duration = Duration::from_millis(10);
+
+/// The maximum delay before the catalog records newly created directories.
+const RECORD_DELAY_MAX: Duration = Duration::from_secs(1);
+
+pub(super) struct DeferredPartitions {
+    shards: Shards,
+    wakeup: SyncSender<()>,
+    state: Mutex<DeferredState>,
+}
+
+struct DeferredState {
+    deferred: HashMap<PartitionId, SweepPriority>,
+    /// The partitions to open in the background. Queue 0 is served first, and holds those with
+    /// batches in a journal of the previous run. Queue 1 holds the other partitions with data.
+    sweep_queues: [VecDeque<PartitionId>; 2],
+    /// When a partition was first opened after the catalog last recorded the newly created
+    /// directories.
+    unrecorded_since: Option<Instant>,
+    wakeup_receiver: Option<Receiver<()>>,
+    thread: Option<JoinHandle<()>>,
+}
+
+/// When the background sweep opens a deferred partition that receives no request.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum SweepPriority {
+    First,
+    Later,
+    /// The partition has no directory, so only a request opens it.
+    Never,
+}
+
+impl DeferredPartitions {
+    pub(super) fn new(shards: Shards) -> Self {
+        let (wakeup, wakeup_receiver) = mpsc::sync_channel(1);
+        let (deferred, sweep_queues) = Default::default();
+        let state = DeferredState {
+            deferred,
+            sweep_queues,
+            unrecorded_since: None,
+            wakeup_receiver: Some(wakeup_receiver),
+            thread: None,
+        };
+        DeferredPartitions { shards, wakeup, state: Mutex::new(state) }
+    }
+
+    fn state(&self) -> MutexGuard<'_, DeferredState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns a callback that wakes the helper thread.
+    pub(super) fn wakeup(&self) -> Bell {
+        let wakeup = self.wakeup.clone();
+        Arc::new(move || wakeup.try_send(()).unwrap_or_default())
+    }
+
+    pub(super) fn defer(&self, partitions: &[(PartitionId, SweepPriority)]) {
+        let mut by_shard = vec![Vec::new(); self.shards.count()];
+        let mut state = self.state();
+        for &(partition, sweep) in partitions {
+            state.deferred.insert(partition, sweep);
+            if sweep != SweepPriority::Never {
+                state.sweep_queues[usize::from(sweep == SweepPriority::Later)].push_back(partition);
+            }
+            let deferred = Deferred { partition, is_empty: sweep == SweepPriority::Never };
+            by_shard[self.shards.owner(partition)].push(deferred);
+        }
+        drop(state);
+        let wakeup = self.wakeup();
+        for (shard, partitions) in by_shard.iter().enumerate().filter(|(_, all)| !all.is_empty()) {
+            // Ignore the error: requests to a stopped shard fail anyway.
+            let _ =
+                call_with_retry(|| self.shards.defer(shard, partitions.clone(), wakeup.clone()));
+        }
+    }
+
+    /// Forgets a closed partition. Its shard need not be notified: closing the partition has
+    /// already removed it from the shard's deferred partitions.
+    pub(super) fn forget(&self, id: PartitionId) {
+        self.state().deferred.remove(&id);
+    }
+
+    /// Removes and returns the partitions to open next: those with waiting requests, or else the
+    /// next few from the background queues. If `is_closing`, returns all partitions that have
+    /// waiting requests or journaled batches to replay.
+    pub(super) fn take_due(&self, is_closing: bool) -> Vec<(PartitionId, SweepPriority)> {
+        if self.state().deferred.is_empty() {
+            self.state().sweep_queues = Default::default();
+            return Vec::new();
+        }
+        let wanted = |shard| call_with_retry(|| self.shards.wanted(shard)).unwrap_or_default();
+        let mut due: Vec<_> = (0..self.shards.count()).flat_map(wanted).collect();
+        let DeferredState { deferred, sweep_queues, .. } = &mut *self.state();
+        if is_closing {
+            due.extend(sweep_queues[0].drain(..));
+        } else if let (true, Some(sweep)) =
+            (due.is_empty(), sweep_queues.iter_mut().find(|s| !s.is_empty()))
+        {
+            due.extend(sweep.drain(..SWEEP_BATCH_SIZE.min(sweep.len())));
+        }
+        due.iter().filter_map(|id| deferred.remove_entry(id)).collect()
+    }
+
+    /// Returns the time until the catalog should record the opened partitions, or `None` if there
+    /// is nothing to record. Recording is batched, because each commit delays the first requests of
+    /// other partitions.
+    pub(super) fn time_until_record(&self, has_opened: bool) -> Option<Duration> {
+        let unrecorded = &mut self.state().unrecorded_since;
+        *unrecorded = unrecorded.or_else(|| has_opened.then(Instant::now));
+        let left = RECORD_DELAY_MAX.saturating_sub(unrecorded.as_ref()?.elapsed());
+        unrecorded.take_if(|_| left.is_zero());
+        Some(left)
+    }
+
+    pub(super) fn release_waiting_requests(&self, id: PartitionId) {
+        retry_while_busy(|| self.shards.admit(id));
+    }
+
+    /// Whether any partition with batches in a journal of the previous run is still queued to be
+    /// opened.
+    pub(super) fn has_pending_replays(&self) -> bool {
+        !self.state().sweep_queues[0].is_empty()
+    }
+
+    pub(super) fn is_sweeping(&self) -> bool {
+        self.state().sweep_queues.iter().any(|sweep| !sweep.is_empty())
+    }
+
+    /// Starts the helper thread. It runs `job` on the catalog's thread after each wake-up, and when
+    /// the delay that `job` last returned has elapsed.
+    pub(super) fn start(
+        &self,
+        jobs: CatalogJobQueue,
+        job: impl Fn(&CatalogWriter) -> Option<Duration> + Send + Sync + 'static,
+    ) -> io::Result<()> {
+        let Some(wakeup_receiver) = self.state().wakeup_receiver.take() else { return Ok(()) };
+        let job = Arc::new(job);
+        let run = move || {
+            loop {
+                let ((done, next), job) = (mpsc::channel(), Arc::clone(&job));
+                let pause =
+                    match jobs.submit(move |writer| done.send(job(writer)).unwrap_or_default()) {
+                        Ok(()) => next.recv().unwrap_or(Some(RETRY_DELAY)),
+                        Err(CatalogQueueError::Busy) => Some(RETRY_DELAY),
+                        Err(CatalogQueueError::Closed) => return,
+                    };
+                let _ = wakeup_receiver.recv_timeout(pause.unwrap_or(Duration::MAX));
+            }
+        };
+        let thread = thread::Builder::new().name("corelog-opener".to_owned()).spawn(run)?;
+        self.state().thread = Some(thread);
+        Ok(())
+    }
+
+    /// Stops the helper thread. Call it after the catalog has been closed.
+    pub(super) fn stop(&self) {
+        let _ = self.wakeup.try_send(());
+        let thread = self.state().thread.take();
+        if let Some(thread) = thread {
+            let _ = thread.join();
+        }
+    }
+}

@@ -1,0 +1,412 @@
+//! Opens partitions. The owning shard creates or recovers each directory. A directory that belongs
+//! to an obsolete incarnation is moved away first.
+
+use std::collections::{BTreeSet, HashSet, VecDeque};
+use std::fs;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use corelog_io::IoError;
+use corelog_shard::{
+    Call, ControlError, FailureReason, Follow, PartitionFailure, PartitionId, Shards, Unavailable,
+};
+use corelog_storage::{ACCEPT_LOSS, MANIFEST_FILE, OpenError, OpenReport, Place, Policy};
+
+use crate::catalog::{CatalogModel, EndedIncarnation, PartitionEntry, now_us};
+use crate::data_dir::{DataDir, DirContents, create_dirs};
+use crate::groups::GroupId;
+use crate::lifecycle::operator_decision::DecisionMarker;
+use crate::lifecycle::progress::ProgressTracker;
+use crate::lifecycle::tier::bucket_check::{BucketCheck, BucketCheckError, STORE_TIMEOUT};
+use crate::lifecycle::tier::settings::Tier;
+use crate::lifecycle::trash::Trash;
+use crate::limits::BUSY_RETRY_DELAY;
+use crate::observe::Events;
+
+/// The maximum number of partitions being opened at a time, across all shards. Each shard also has
+/// its own limit.
+const OPENS_IN_FLIGHT_MAX: usize = 512;
+/// How long to wait for a segment's lock. A killed process holds its locks until the kernel has
+/// completed its last writes, which may be after the process has exited.
+pub(super) const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const LOCK_RETRY_DELAY: Duration = Duration::from_millis(5);
+
+/// Opens partitions, and does the parts of that work that cannot run on a shard. Its methods block.
+pub(crate) struct PartitionOpener {
+    dir: DataDir,
+    shards: Shards,
+    pub(crate) rules: OpenRules,
+    pub(crate) bucket: BucketCheck,
+    /// When this opener was created. No partition was opened earlier.
+    pub(crate) started_us: u64,
+    events: Events,
+    state: Mutex<OpenerState>,
+}
+
+/// Engine-wide settings that apply to every partition.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct OpenRules {
+    /// See [`EngineBuilder::strict_directories`](crate::EngineBuilder::strict_directories).
+    pub(crate) strict_directories: bool,
+    /// See [`EngineBuilder::open_lazily`](crate::EngineBuilder::open_lazily).
+    pub(crate) open_lazily: bool,
+    /// See [`EngineBuilder::state_machine`](crate::EngineBuilder::state_machine).
+    pub(crate) state_machine: bool,
+    /// See [`EngineBuilder::accept_journal_loss`](crate::EngineBuilder::accept_journal_loss).
+    pub(crate) accept_journal_loss: bool,
+    /// Whether the engine has an object store.
+    pub(crate) tiered: bool,
+    /// The part of each partition's policy that does not depend on its topic.
+    pub(crate) policy: Policy,
+}
+
+#[derive(Default)]
+struct OpenerState {
+    /// The incarnations of all existing partitions.
+    live_incarnations: HashSet<u64>,
+    /// The incarnations whose directory may not have been created yet.
+    uncreated: BTreeSet<u64>,
+    /// The incarnations whose directory was created on first use, and which the catalog has not
+    /// recorded yet.
+    newly_created: Vec<u64>,
+    /// The consumer groups that have offsets stored in a partition, but were created after this
+    /// copy of the catalog was written.
+    unlisted_groups: BTreeSet<GroupId>,
+    /// When the object store last timed out. For `STORE_TIMEOUT` afterwards, partitions are opened
+    /// without querying the store.
+    store_timed_out: Option<Instant>,
+}
+
+/// The result of opening one partition.
+pub(crate) type PartitionOpenResult = (PartitionId, Result<OpenReport, ControlError>);
+
+impl PartitionOpener {
+    pub(crate) fn new(
+        dir: DataDir,
+        shards: Shards,
+        rules: OpenRules,
+        tier: Option<&Tier>,
+        events: Events,
+    ) -> PartitionOpener {
+        let (bucket, started_us) = (BucketCheck::new(dir.clone(), tier), now_us());
+        PartitionOpener { dir, shards, rules, bucket, started_us, events, state: Mutex::default() }
+    }
+
+    /// Opens `entries` concurrently, and returns their results in the same order. One partition's
+    /// failure does not stop the others. If `progress` is cancelled, the remaining partitions are
+    /// skipped. `on_result` is called for each result as it is collected.
+    pub(crate) fn open_all(
+        &self,
+        model: &CatalogModel,
+        trash: &Trash,
+        entries: Vec<PartitionEntry>,
+        progress: &ProgressTracker,
+        on_result: impl Fn(&PartitionOpenResult),
+    ) -> Vec<PartitionOpenResult> {
+        progress.set_total(entries.len());
+        let mut results = Vec::with_capacity(entries.len());
+        self.register_partitions(model, &entries);
+        let mut finish = |entry: &PartitionEntry, call| {
+            let opened = self.finish_open(model, trash, entry, call, progress);
+            on_result(&opened);
+            results.push(opened);
+        };
+        let mut in_flight: VecDeque<(PartitionEntry, Call<OpenReport, ControlError>)> =
+            VecDeque::new();
+        for entry in entries {
+            if in_flight.len() == OPENS_IN_FLIGHT_MAX
+                && let Some((entry, call)) = in_flight.pop_front()
+            {
+                finish(&entry, call);
+            }
+            if progress.is_cancelled() {
+                break;
+            }
+            let call = self.start_open(model, &entry);
+            in_flight.push_back((entry, call));
+        }
+        for (entry, call) in in_flight {
+            finish(&entry, call);
+        }
+        results
+    }
+
+    /// Records that these partitions exist, whether or not they are opened now.
+    pub(crate) fn register_partitions(&self, model: &CatalogModel, entries: &[PartitionEntry]) {
+        let incarnations = entries.iter().map(|entry| entry.incarnation);
+        let is_uncreated = |incarnation: &u64| {
+            !model.was_directory_created(*incarnation) && !model.is_directory_pending(*incarnation)
+        };
+        self.state().live_incarnations.extend(incarnations.clone());
+        self.state().uncreated.extend(incarnations.filter(is_uncreated));
+    }
+
+    fn start_open(
+        &self,
+        model: &CatalogModel,
+        entry: &PartitionEntry,
+    ) -> Call<OpenReport, ControlError> {
+        let dir = self.dir.partition_dir(entry.id);
+        // The storage layer creates missing directories only below `Place::root`. If the
+        // partition's directory must already exist, that root is therefore set to `dir` itself, so
+        // that opening fails instead of creating the directory.
+        let was_created = model.was_directory_created(entry.incarnation);
+        let mut must_exist = self.rules.strict_directories && was_created;
+        let is_lost = must_exist && self.has_unaccepted_loss(entry);
+        if !self.rules.strict_directories
+            && self.rules.tiered
+            && was_created
+            && self.has_unaccepted_loss(entry)
+        {
+            // Given an empty directory, the storage layer continues the log from the end of the
+            // bucket's copy.
+            must_exist = create_dirs(&dir).is_ok();
+        } else if is_lost {
+            self.events.partition_unavailable(&dir);
+        }
+        let location = Place {
+            root: if must_exist { dir.clone() } else { self.dir.root().to_owned() },
+            dir,
+            partition_id: entry.id.partition,
+            incarnation: entry.incarnation,
+        };
+        let mut config = entry.config.clone();
+        config.enforce_fsync &= !self.rules.state_machine;
+        loop {
+            let call = self.shards.open_as(entry.id, location.clone(), config.clone(), is_lost);
+            match call.refusal() {
+                Some(ControlError::Unavailable(Unavailable::Busy)) => {
+                    thread::sleep(BUSY_RETRY_DELAY)
+                }
+                _ => return call,
+            }
+        }
+    }
+
+    /// Whether the partition's directory holds no log and the operator has not accepted that loss.
+    fn has_unaccepted_loss(&self, entry: &PartitionEntry) -> bool {
+        let dir = self.dir.partition_dir(entry.id);
+        // Check the manifest's size first, so that a normal startup reads no manifest twice.
+        !fs::metadata(dir.join(MANIFEST_FILE)).is_ok_and(|manifest| manifest.len() > 0)
+            && matches!(self.dir.contents(entry.id), Ok(DirContents::Empty))
+            && !self.is_loss_accepted(&DecisionMarker::for_loss(&dir), entry.incarnation)
+    }
+
+    /// Whether the loss that the operator accepted in `marker` is the same as the partition's
+    /// current loss. They can differ, because the extent of the loss depends on what the bucket
+    /// holds, and this run may use a different object store from the one that the operator checked,
+    /// or none.
+    fn is_loss_accepted(&self, marker: &DecisionMarker, incarnation: u64) -> bool {
+        let recently_timed_out =
+            self.state().store_timed_out.is_some_and(|at| at.elapsed() < STORE_TIMEOUT);
+        if recently_timed_out || marker.evidence().is_none() {
+            return marker.is_unconditional();
+        }
+        let found =
+            self.bucket.describe_lost_directory(incarnation, Instant::now() + STORE_TIMEOUT);
+        self.state().store_timed_out =
+            (found == Err(BucketCheckError::TimedOut)).then(Instant::now);
+        found.is_ok_and(|(_, evidence)| marker.covers(&evidence))
+    }
+
+    fn finish_open(
+        &self,
+        model: &CatalogModel,
+        trash: &Trash,
+        entry: &PartitionEntry,
+        call: Call<OpenReport, ControlError>,
+        progress: &ProgressTracker,
+    ) -> PartitionOpenResult {
+        let (id, begin) = (entry.id, || self.start_open(model, entry));
+        let mut result = wait_with_retry(call, begin);
+        let deadline = Instant::now() + LOCK_TIMEOUT;
+        while matches!(open_error(&result), Some(OpenError::Locked { .. }))
+            && Instant::now() < deadline
+            && !progress.is_cancelled()
+        {
+            thread::sleep(LOCK_RETRY_DELAY);
+            result = wait_with_retry(begin(), begin);
+        }
+        if let Some(error @ OpenError::Locked { .. }) = open_error(&result) {
+            self.events.partition_not_opened(self.shards.owner(id), id, error);
+        }
+        let was_created = model.was_directory_created(entry.incarnation);
+        if let Some(incarnation) = other_incarnation(&result)
+            && self.is_obsolete(entry, incarnation)
+            && !(self.rules.strict_directories && was_created)
+        {
+            let found = EndedIncarnation { id, incarnation };
+            let cleared = match model.has_tombstone(found) {
+                true => trash.discard(model, found).map(|()| {
+                    self.events.deletion_resumed(&self.dir.partition_dir(id));
+                    trash.remove(vec![found]);
+                }),
+                false => {
+                    trash.set_aside(found).map(|path| self.events.directory_set_aside(id, &path))
+                }
+            };
+            result = cleared
+                .map_err(|error| open_failure(id, error))
+                .and_then(|()| wait_with_retry(begin(), begin));
+        }
+        if let Ok(report) = &mut result {
+            let dir = self.dir.partition_dir(id);
+            let marker = DecisionMarker::for_loss(&dir);
+            let is_unknown =
+                model.lacks_creation_records() && !model.is_directory_pending(entry.incarnation);
+            if report.created && (was_created || is_unknown) {
+                // On a replica, a loss acceptance marker that names no specific loss means that the
+                // directory was recreated on purpose, to be refilled from other replicas.
+                match self.rules.state_machine && marker.is_unconditional() {
+                    true => self.events.partition_refilling(&dir),
+                    false => self.events.partition_lost(&dir),
+                }
+            }
+            report.ignored.retain(|name| name != ACCEPT_LOSS || marker.remove().is_err());
+            report.ignored.iter().for_each(|name| self.events.file_ignored(&dir.join(name)));
+            // On a read-only file system, a new partition is served without a directory.
+            if !report.created || report.replay_errno != Some(libc::EROFS) {
+                self.state().uncreated.remove(&entry.incarnation);
+                self.state().newly_created.extend(
+                    Some(entry.incarnation).filter(|life| model.is_directory_pending(*life)),
+                );
+            }
+            // The partition may have missed the last topic change because of a crash.
+            self.send_topic_state(model, id, &self.with_newer_groups(entry, report));
+        }
+        progress.count_done();
+        (id, result)
+    }
+
+    /// Returns the entry's topic state, extended with the groups that have stored offsets but are
+    /// newer than the catalog. Their offsets would otherwise be deleted.
+    fn with_newer_groups(&self, entry: &PartitionEntry, report: &OpenReport) -> Follow {
+        let (mut topic_state, PartitionId { stream, topic, .. }) =
+            (entry.topic_state.clone(), entry.id);
+        let is_newer = |group: &u32| (entry.topic_state.next_group..u32::MAX).contains(group);
+        let newer: Vec<u32> = report.stored_groups.iter().copied().filter(is_newer).collect();
+        if self.rules.strict_directories && !newer.is_empty() {
+            self.state()
+                .unlisted_groups
+                .extend(newer.iter().map(|id| GroupId::new(stream, topic, *id)));
+            topic_state.groups = topic_state.groups.iter().copied().chain(newer).collect();
+        }
+        topic_state
+    }
+
+    /// Returns the lowest incarnation that may have no directory yet, and the consumer groups that
+    /// were found to be missing from the catalog since the last call.
+    pub(crate) fn take_catalog_updates(&self) -> (Option<u64>, BTreeSet<GroupId>) {
+        let mut state = self.state();
+        (state.uncreated.first().copied(), std::mem::take(&mut state.unlisted_groups))
+    }
+
+    /// Returns the incarnations whose directories were created on first use since the last call.
+    pub(crate) fn take_newly_created(&self) -> Vec<u64> {
+        std::mem::take(&mut self.state().newly_created)
+    }
+
+    /// Sends a partition its topic's policy and state. A partition that is not open receives them
+    /// when it is opened.
+    pub(crate) fn send_topic_state(
+        &self,
+        model: &CatalogModel,
+        id: PartitionId,
+        topic_state: &Follow,
+    ) {
+        if let Some(options) = model.options(id.stream, id.topic) {
+            let mut policy = options.policy(self.rules.policy);
+            policy.durable_offsets &= !self.rules.state_machine;
+            retry_while_busy(|| self.shards.set_policy(id, policy));
+        }
+        retry_while_busy(|| self.shards.follow(id, topic_state.clone()));
+    }
+
+    /// Whether the data of incarnation `found` is obsolete: it is older than the incarnation of
+    /// `entry`, and belongs to no other partition. A newer incarnation means that the catalog is an
+    /// old copy, and another partition's incarnation means that directories were swapped. Only an
+    /// operator can resolve those cases.
+    fn is_obsolete(&self, entry: &PartitionEntry, found: u64) -> bool {
+        found < entry.incarnation && !self.state().live_incarnations.contains(&found)
+    }
+
+    /// Forgets incarnations that have been deleted or purged.
+    pub(crate) fn forget(&self, incarnations: impl IntoIterator<Item = u64>) {
+        let mut state = self.state();
+        for incarnation in incarnations {
+            state.live_incarnations.remove(&incarnation);
+            state.uncreated.remove(&incarnation);
+        }
+    }
+
+    fn state(&self) -> MutexGuard<'_, OpenerState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Repeats `send` while the shard's mailbox is full. Other errors are ignored.
+pub(crate) fn retry_while_busy(send: impl Fn() -> Result<(), Unavailable>) {
+    while let Err(Unavailable::Busy) = send() {
+        thread::sleep(BUSY_RETRY_DELAY);
+    }
+}
+
+/// Returns the incarnation that was found instead of the expected one, if that is why the open
+/// failed.
+pub(crate) fn other_incarnation(result: &Result<OpenReport, ControlError>) -> Option<u64> {
+    match open_error(result)? {
+        OpenError::OtherIncarnation { found, .. } => Some(*found),
+        _ => None,
+    }
+}
+
+/// Whether the open failed with an I/O error.
+pub(super) fn is_io_error(result: &Result<OpenReport, ControlError>) -> bool {
+    matches!(open_error(result), Some(OpenError::Io(_)))
+}
+
+pub(super) fn is_out_of_space(result: &Result<OpenReport, ControlError>) -> bool {
+    matches!(open_error(result), Some(OpenError::Io(error)) if error.is_full())
+}
+
+/// Waits for `call`, and repeats it with `again` while the shard's mailbox is full.
+pub(crate) fn wait_with_retry<T>(
+    mut call: Call<T, ControlError>,
+    again: impl Fn() -> Call<T, ControlError>,
+) -> Result<T, ControlError> {
+    loop {
+        match call.wait() {
+            Err(ControlError::Unavailable(Unavailable::Busy)) => {
+                thread::sleep(BUSY_RETRY_DELAY);
+                call = again();
+            }
+            other => return other,
+        }
+    }
+}
+
+/// Makes a call and waits for its result, retrying while it fails with `Busy`.
+pub(crate) fn call_with_retry<T>(
+    make: impl Fn() -> Call<T, ControlError>,
+) -> Result<T, ControlError> {
+    wait_with_retry(make(), make)
+}
+
+/// Returns the storage layer's error, if that is why the partition did not open.
+fn open_error(result: &Result<OpenReport, ControlError>) -> Option<&OpenError> {
+    match result {
+        Err(ControlError::Unavailable(Unavailable::PartitionFailed(failure))) => {
+            match &failure.reason {
+                FailureReason::Open(error) => Some(error),
+                _ => None,
+            }
+        }
+        _ => None,
+    }
+}
+
+pub(crate) fn open_failure(partition: PartitionId, error: IoError) -> ControlError {
+    let reason = FailureReason::Open(Arc::new(OpenError::Io(error)));
+    Unavailable::PartitionFailed(PartitionFailure { partition, reason }).into()
+}

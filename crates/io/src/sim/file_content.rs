@@ -1,0 +1,374 @@
+//! The contents of one simulated file: the visible bytes, the durable bytes and the pending
+//! changes.
+//!
+//! Each block has its durable content and a list of unsynced changes, oldest first. A change is
+//! either the data of a completed write, or a truncation that zeroes the block from some position
+//! on.
+//!
+//! Changes of the file's length have a separate list. A real file system's journal persists them in
+//! order, so a power cut keeps a prefix of that list. A block is zeroed by a truncation only if
+//! that length change is kept. Unsynced writes are kept or lost sector by sector.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::rc::Rc;
+
+use super::Rng;
+use super::power_cut::{SECTOR, SurvivalPolicy};
+use super::block_versions::{Block, PendingVersions, SeqNo, zeroed_from, zeros};
+use crate::BLOCK;
+
+#[derive(Clone)]
+struct LenChange {
+    len: u64,
+    applied_at: SeqNo,
+    sync_failed: bool,
+}
+
+/// A write that was submitted and has not returned.
+#[derive(Clone)]
+pub(super) struct InFlightWrite {
+    pub(super) op_id: u64,
+    pub(super) at: u64,
+    pub(super) bytes: Rc<[u8]>,
+}
+
+/// The visible and durable contents of one file.
+#[derive(Clone, Default)]
+pub(super) struct Content {
+    len: u64,
+    visible_blocks: BTreeMap<u64, Block>,
+    durable_len: u64,
+    durable_blocks: BTreeMap<u64, Block>,
+    pending_blocks: BTreeMap<u64, PendingVersions>,
+    len_changes: Vec<LenChange>,
+    /// The number of blocks at the start of the file that are allocated, whether written or not.
+    reserved_blocks: u64,
+    pub(super) in_flight: Vec<InFlightWrite>,
+}
+
+fn block_of(at: u64) -> u64 {
+    at / BLOCK as u64
+}
+
+impl Content {
+    pub(super) fn len(&self) -> u64 {
+        self.len
+    }
+
+    /// The disk space that the file uses, in bytes.
+    pub(super) fn allocated_bytes(&self) -> u64 {
+        let beyond = self.visible_blocks.range(self.reserved_blocks..).count() as u64;
+        (self.reserved_blocks + beyond) * BLOCK as u64
+    }
+
+    /// Whether writing `block` requires new disk space.
+    pub(super) fn needs_space(&self, block: u64) -> bool {
+        block >= self.reserved_blocks && !self.visible_blocks.contains_key(&block)
+    }
+
+    /// Reads up to `len` bytes at `at` and returns the count. For each sector that a write in
+    /// flight covers, `rng` picks the old or the new data.
+    pub(super) fn read(&self, at: u64, len: usize, rng: &mut Rng, out: &mut [u8]) -> usize {
+        let end = at.saturating_add(len as u64).min(self.len);
+        if at >= end {
+            return 0;
+        }
+        let count = (end - at) as usize;
+        for (i, piece) in out[..count].chunks_mut(BLOCK).enumerate() {
+            let number = block_of(at) + i as u64;
+            match self.visible_blocks.get(&number) {
+                Some(block) => piece.copy_from_slice(&block[..piece.len()]),
+                None => piece.fill(0),
+            }
+            for write in &self.in_flight {
+                let first = block_of(write.at);
+                let Some(new) = number
+                    .checked_sub(first)
+                    .and_then(|i| write.bytes.chunks(BLOCK).nth(i as usize))
+                else {
+                    continue;
+                };
+                for (old, new) in piece.chunks_mut(SECTOR).zip(new.chunks(SECTOR)) {
+                    if rng.chance(1, 2) {
+                        old.copy_from_slice(&new[..old.len()]);
+                    }
+                }
+            }
+        }
+        count
+    }
+
+    /// Returns a write in flight that overlaps `len` bytes at `at`, if there is one.
+    pub(super) fn overlapping_write(&self, at: u64, len: usize) -> Option<&InFlightWrite> {
+        let end = at + len as u64;
+        self.in_flight.iter().find(|w| w.at < end && at < w.at + w.bytes.len() as u64)
+    }
+
+    /// Returns a write in flight that extends beyond `len`, if there is one.
+    pub(super) fn write_extending_beyond(&self, len: u64) -> Option<&InFlightWrite> {
+        self.in_flight.iter().find(|w| w.at + w.bytes.len() as u64 > len)
+    }
+
+    /// Removes and returns the write in flight with the given operation id.
+    pub(super) fn take_in_flight(&mut self, op_id: u64) -> Option<InFlightWrite> {
+        let at = self.in_flight.iter().position(|w| w.op_id == op_id)?;
+        Some(self.in_flight.swap_remove(at))
+    }
+
+    /// Applies a whole write. It becomes visible, but is not durable yet.
+    pub(super) fn apply_write(&mut self, at: u64, bytes: &[u8], now: SeqNo) {
+        for (i, data) in bytes.chunks_exact(BLOCK).enumerate() {
+            self.apply_block(block_of(at) + i as u64, Rc::from(data), now);
+        }
+        self.grow(at + bytes.len() as u64, now);
+    }
+
+    /// Applies every write in flight, ordered after all completed operations.
+    pub(super) fn apply_in_flight_writes(&mut self) {
+        for write in std::mem::take(&mut self.in_flight) {
+            self.apply_write(write.at, &write.bytes, SeqNo::MAX);
+        }
+    }
+
+    /// Applies a random subset of a write's sectors, because it failed or its process died.
+    pub(super) fn apply_partial_write(&mut self, at: u64, bytes: &[u8], now: SeqNo, rng: &mut Rng) {
+        let policy = SurvivalPolicy::random(rng);
+        let mut end = 0;
+        for (i, data) in bytes.chunks_exact(BLOCK).enumerate() {
+            let number = block_of(at) + i as u64;
+            let old = self.visible_blocks.get(&number).cloned().unwrap_or_else(zeros);
+            let mut mixed = old.to_vec();
+            let mut any = false;
+            policy.for_each_tear_unit(rng, |unit, rng| {
+                if policy.keeps(rng) {
+                    mixed[unit.clone()].copy_from_slice(&data[unit]);
+                    any = true;
+                }
+            });
+            if any {
+                self.apply_block(number, Rc::from(mixed), now);
+                end = (number + 1) * BLOCK as u64;
+            }
+        }
+        if end != 0 {
+            self.grow(end, now);
+        }
+    }
+
+    fn apply_block(&mut self, number: u64, data: Block, now: SeqNo) {
+        self.visible_blocks.insert(number, Rc::clone(&data));
+        self.pending_blocks.entry(number).or_default().push_data(data, now);
+    }
+
+    fn grow(&mut self, len: u64, now: SeqNo) {
+        if len > self.len {
+            self.len = len;
+            self.len_changes.push(LenChange { len, applied_at: now, sync_failed: false });
+        }
+    }
+
+    /// Reserves `len` bytes; the length is at least that afterwards.
+    pub(super) fn allocate(&mut self, len: u64, now: SeqNo) {
+        self.reserved_blocks = self.reserved_blocks.max(len.div_ceil(BLOCK as u64));
+        self.grow(len, now);
+    }
+
+    /// The additional bytes of disk space that [`Content::allocate`] needs for `len`.
+    pub(super) fn space_needed_for(&self, len: u64) -> u64 {
+        let blocks = len.div_ceil(BLOCK as u64);
+        let new = blocks.saturating_sub(self.reserved_blocks);
+        let written = match new {
+            0 => 0,
+            _ => self.visible_blocks.range(self.reserved_blocks..blocks).count() as u64,
+        };
+        (new - written) * BLOCK as u64
+    }
+
+    /// Sets the length. Truncated bytes read as zeros if the file grows again.
+    pub(super) fn set_len(&mut self, len: u64, now: SeqNo) {
+        if len >= self.len {
+            self.grow(len, now);
+            return;
+        }
+        let partial = (len % BLOCK as u64) as usize;
+        let first = block_of(len);
+        // Find every affected block that has visible, pending or durable data.
+        let mut touched: Vec<u64> = self.visible_blocks.range(first..).map(|(n, _)| *n).collect();
+        touched.extend(self.pending_blocks.range(first..).map(|(n, _)| *n));
+        touched.extend(self.durable_blocks.range(first..).map(|(n, _)| *n));
+        touched.sort_unstable();
+        touched.dedup();
+        for number in touched {
+            let from = if number == first { partial } else { 0 };
+            if from == 0 {
+                self.visible_blocks.remove(&number);
+            } else if let Some(block) = self.visible_blocks.get_mut(&number) {
+                *block = zeroed_from(block, from);
+            }
+            self.pending_blocks.entry(number).or_default().push_truncation(from, now);
+        }
+        self.reserved_blocks = self.reserved_blocks.min(len.div_ceil(BLOCK as u64));
+        self.len = len;
+        self.len_changes.push(LenChange { len, applied_at: now, sync_failed: false });
+    }
+
+    /// Handles a successful sync: the changes that completed before it started become durable.
+    pub(super) fn commit_before(&mut self, begun: SeqNo) {
+        let covered = self.len_changes.iter().rposition(|l| l.applied_at < begun && !l.sync_failed);
+        let truncations_up_to = self.commit_len_changes(covered);
+        for number in self.pending_blocks.keys().copied().collect::<Vec<u64>>() {
+            self.commit_block(number, |versions, base| {
+                versions.commit_before(base, begun, truncations_up_to)
+            });
+        }
+    }
+
+    /// Handles a completed O_DSYNC write: only its own blocks, and the file length up to them,
+    /// become durable.
+    pub(super) fn commit_write(&mut self, at: u64, len: usize) {
+        let end = at + len as u64;
+        let reached = self.durable_len >= end && self.len_changes.iter().all(|l| l.len >= end);
+        if !reached {
+            let truncations_up_to = self.commit_len_changes(self.len_changes.len().checked_sub(1));
+            for number in self.pending_blocks.keys().copied().collect::<Vec<u64>>() {
+                self.commit_block(number, |versions, base| {
+                    versions.commit_truncations(base, truncations_up_to)
+                });
+            }
+        }
+        for number in block_of(at)..block_of(end) {
+            self.commit_block(number, |versions, base| versions.commit_newest(base));
+        }
+    }
+
+    /// Makes the length changes up to index `last` durable, and returns the sequence number of the
+    /// newest.
+    fn commit_len_changes(&mut self, last: Option<usize>) -> SeqNo {
+        let Some(last) = last else { return 0 };
+        let newest = self.len_changes[last].applied_at;
+        self.durable_len = self.len_changes[last].len;
+        self.len_changes.drain(..=last);
+        newest
+    }
+
+    /// Calls `commit` to move a block's pending changes into its durable content.
+    fn commit_block(
+        &mut self,
+        number: u64,
+        commit: impl FnOnce(&mut PendingVersions, Option<Block>) -> Option<Block>,
+    ) {
+        let Some(mut versions) = self.pending_blocks.remove(&number) else { return };
+        if let Some(base) = commit(&mut versions, self.durable_blocks.remove(&number)) {
+            self.durable_blocks.insert(number, base);
+        }
+        if !versions.is_empty() {
+            self.pending_blocks.insert(number, versions);
+        }
+    }
+
+    /// Handles a failed sync. The changes that completed before it started may be lost in a power
+    /// cut, even after a later successful sync, unless they are written again.
+    pub(super) fn mark_sync_failed(&mut self, begun: SeqNo) {
+        for versions in self.pending_blocks.values_mut() {
+            versions.mark_sync_failed(begun);
+        }
+        for change in self.len_changes.iter_mut().filter(|l| l.applied_at < begun) {
+            change.sync_failed = true;
+        }
+    }
+
+    /// Simulates a power cut. No write may be in flight.
+    pub(super) fn power_cut(&mut self, rng: &mut Rng) {
+        assert!(self.in_flight.is_empty(), "writes in flight outlive a power cut");
+        let policy = SurvivalPolicy::random(rng);
+        let kept = policy.surviving_prefix_len(rng, self.len_changes.len());
+        let truncations_up_to = self.commit_len_changes(kept.checked_sub(1));
+        for (number, versions) in std::mem::take(&mut self.pending_blocks) {
+            let base = self.durable_blocks.remove(&number).unwrap_or_else(zeros);
+            self.durable_blocks
+                .insert(number, versions.after_power_cut(&base, truncations_up_to, policy, rng));
+        }
+        self.len_changes.clear();
+        self.discard_beyond_durable_len();
+        self.revert_to_durable();
+    }
+
+    /// Discards durable bytes beyond the durable length, so that they read as zeros if the file
+    /// grows again.
+    fn discard_beyond_durable_len(&mut self) {
+        let first_out = self.durable_len.div_ceil(BLOCK as u64);
+        self.durable_blocks.retain(|number, _| *number < first_out);
+        let partial = (self.durable_len % BLOCK as u64) as usize;
+        if partial != 0
+            && let Some(block) = self.durable_blocks.get_mut(&block_of(self.durable_len))
+        {
+            *block = zeroed_from(block, partial);
+        }
+    }
+
+    fn revert_to_durable(&mut self) {
+        self.len = self.durable_len;
+        self.visible_blocks.clone_from(&self.durable_blocks);
+        self.reserved_blocks = self.reserved_blocks.min(self.len.div_ceil(BLOCK as u64));
+    }
+
+    /// All bytes as readers see them.
+    pub(super) fn bytes(&self) -> Vec<u8> {
+        flatten(&self.visible_blocks, self.len)
+    }
+
+    /// The durable bytes, which survive any power cut.
+    pub(super) fn durable_bytes(&self) -> Vec<u8> {
+        flatten(&self.durable_blocks, self.durable_len)
+    }
+
+    /// Replaces the whole contents durably. Tests use this to create, replace and truncate files
+    /// directly.
+    pub(super) fn replace(&mut self, bytes: &[u8]) {
+        self.pending_blocks.clear();
+        self.len_changes.clear();
+        self.durable_blocks.clear();
+        for (number, data) in bytes.chunks(BLOCK).enumerate() {
+            let mut block = data.to_vec();
+            block.resize(BLOCK, 0);
+            self.durable_blocks.insert(number as u64, Rc::from(block));
+        }
+        self.durable_len = bytes.len() as u64;
+        self.revert_to_durable();
+    }
+
+    /// Changes a range within one block, in every version of the block, so that the damage survives
+    /// a power cut.
+    pub(super) fn damage(&mut self, range: Range<u64>, change: impl Fn(u64, u8) -> u8) {
+        let number = block_of(range.start);
+        let change = |block: &Block| -> Block {
+            let mut bytes = block.to_vec();
+            for at in range.clone() {
+                let byte = &mut bytes[(at - number * BLOCK as u64) as usize];
+                *byte = change(at, *byte);
+            }
+            Rc::from(bytes)
+        };
+        let visible = self.visible_blocks.get(&number).cloned().unwrap_or_else(zeros);
+        self.visible_blocks.insert(number, change(&visible));
+        let durable = self.durable_blocks.get(&number).cloned().unwrap_or_else(zeros);
+        self.durable_blocks.insert(number, change(&durable));
+        if let Some(versions) = self.pending_blocks.get_mut(&number) {
+            versions.damage(change);
+        }
+    }
+}
+
+fn flatten(blocks: &BTreeMap<u64, Block>, len: u64) -> Vec<u8> {
+    let len = usize::try_from(len).expect("a simulated file fits in memory");
+    let mut out = vec![0; len];
+    for (number, block) in blocks {
+        let start = (*number as usize) * BLOCK;
+        if start < len {
+            let count = BLOCK.min(len - start);
+            out[start..start + count].copy_from_slice(&block[..count]);
+        }
+    }
+    out
+}

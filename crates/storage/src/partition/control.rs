@@ -1,0 +1,90 @@
+//! The interface through which tiering and repair change their partition.
+
+use std::pin::Pin;
+use std::rc::Rc;
+use std::time::Duration;
+
+use corelog_format::OffsetEntry;
+use corelog_io::Platform;
+use corelog_io::task::then;
+
+use super::driver::PoisonOnPanic;
+use super::{Inner, Partition};
+use crate::batch::Answer;
+use crate::condition::Condition;
+use crate::consumer_key::ConsumerKey;
+use crate::consumers::StoresOffsets;
+use crate::tier::deletion_permit::DeletionReason;
+
+pub(super) type BoxedTask = Pin<Box<dyn Future<Output = ()>>>;
+
+/// The operations through which tiering and repair change a partition. The returned tasks report no
+/// errors, so the caller must check their effect.
+pub(super) trait PartitionHost {
+    /// Sets whether each of the conditions holds.
+    fn set_conditions(self: Rc<Self>, conditions: &[(Condition, bool)]);
+    /// Wraps `task`, so that the partition stays alive while the task runs, and is poisoned if the
+    /// task panics.
+    fn with_panic_guard(self: Rc<Self>, task: BoxedTask) -> BoxedTask;
+    /// Seals the active segment if its first batch is at least `age` old.
+    fn seal_if_older(self: Rc<Self>, age: Duration) -> BoxedTask;
+    /// Stores the durable mark.
+    fn checkpoint(self: Rc<Self>) -> BoxedTask;
+    /// Deletes the segments below `start`, which the bucket has recorded.
+    fn trim(self: Rc<Self>, start: u64) -> BoxedTask;
+    /// Raises the log's start offset to `start`, which the manifest has recorded.
+    fn raise_start(&self, start: u64);
+    /// Keeps new timestamps above that of a repaired batch.
+    fn raise_timestamp(&self, timestamp: u64);
+    /// The consumer offsets, unless they are unreadable or have yet to be restored.
+    fn consumer_offset_entries(&self) -> Option<Vec<OffsetEntry>>;
+    /// Raises the consumer offsets to the bucket's `entries`, unless they are unreadable.
+    fn restore_offsets(self: Rc<Self>, entries: &[OffsetEntry]);
+}
+
+impl<P: Platform, A: Answer> PartitionHost for Inner<P, A> {
+    fn set_conditions(self: Rc<Self>, conditions: &[(Condition, bool)]) {
+        conditions.iter().for_each(|(condition, holds)| self.set_condition(*condition, *holds));
+        PoisonOnPanic::new(self, |_| {}).inner.admit_delayed();
+    }
+
+    fn with_panic_guard(self: Rc<Self>, task: BoxedTask) -> BoxedTask {
+        let panic_guard = PoisonOnPanic::new(self, |_| {});
+        Box::pin(then(task, move |()| panic_guard.disarm()))
+    }
+
+    fn seal_if_older(self: Rc<Self>, age: Duration) -> BoxedTask {
+        Box::pin(async move { Partition { inner: self }.roll_if_expired(age).await })
+    }
+
+    fn checkpoint(self: Rc<Self>) -> BoxedTask {
+        Box::pin(async move { _ = self.checkpoint_now().await })
+    }
+
+    fn trim(self: Rc<Self>, start: u64) -> BoxedTask {
+        Box::pin(then(Partition { inner: self }.begin_trim(start, DeletionReason::Recorded), drop))
+    }
+
+    fn raise_start(&self, start: u64) {
+        self.update_appender(|appender| appender.on_trimmed(start));
+    }
+
+    fn raise_timestamp(&self, timestamp: u64) {
+        self.update_appender(|appender| appender.record_repaired_timestamp(timestamp));
+    }
+
+    fn consumer_offset_entries(&self) -> Option<Vec<OffsetEntry>> {
+        let is_complete = self.consumers.read_error().is_none() && !self.files.awaits_offsets.get();
+        is_complete.then(|| self.consumers.entries())
+    }
+
+    fn restore_offsets(self: Rc<Self>, entries: &[OffsetEntry]) {
+        let last = self.view.visible_end().saturating_sub(1);
+        for &OffsetEntry { kind, id, offset } in entries {
+            self.commit_offset(ConsumerKey { kind, id }, offset.min(last));
+        }
+        if self.consumers.read_error().is_none() && self.files.awaits_offsets.replace(false) {
+            self.on_offsets_restored();
+        }
+    }
+}

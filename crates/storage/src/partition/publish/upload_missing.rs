@@ -1,0 +1,236 @@
+//! Uploads the parts of a replica's log that its bucket lacks. They are read from any copy, and are
+//! not staged on the disk.
+//!
+//! These parts are lost or damaged objects, offsets below a lowered start, and the rest of a file
+//! that begins inside a published segment. Offsets that no copy has are represented by an empty
+//! object that is listed as damaged.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use bytes::Bytes;
+use corelog_format::FileKind;
+use corelog_format::tier::RemoteSegment;
+use corelog_io::{Clock, Platform};
+
+use super::Tiering;
+use super::upload_round::{MAX_SEGMENTS_PER_ROUND, UploadRound};
+use crate::error::PollError;
+use crate::notice::Notice;
+use crate::partition::repair::{Batches, GapFetcher, verified_batches};
+use crate::read::{self, From, PollQuery, ReaderKind};
+use crate::segment::audit::offsets_of;
+use crate::tier::{TierError, has_elapsed};
+
+const READ_BYTES: usize = 1 << 20;
+/// An object is built in memory, so no batch is fetched for it once it has this many bytes.
+const OBJECT_BYTES: usize = 8 << 20;
+const PAUSE_MIN: Duration = Duration::from_millis(500);
+const PAUSE_MAX: Duration = Duration::from_secs(30);
+/// After an attempt that rewrites nothing, the pause is at least this multiple of the attempt's
+/// duration, up to `DUTY_CYCLE_PAUSE_MAX`.
+const DUTY_CYCLE_PAUSE_FACTOR: u32 = 20;
+const DUTY_CYCLE_PAUSE_MAX: Duration = Duration::from_secs(600);
+
+/// The delay before the next attempt to upload the offsets that the bucket lacks.
+#[derive(Default)]
+pub(super) struct Backoff {
+    since_us: u64,
+    pause: Duration,
+}
+
+impl Backoff {
+    /// Returns the visible offset ranges to upload now: those of damaged objects, and holes between
+    /// objects.
+    pub(super) fn due_ranges<P: Platform>(&self, tiering: &Tiering<P>) -> Vec<Range<u64>> {
+        let Tiering { log, repairer, tier, .. } = tiering;
+        if !log.shared.has_replicas() || !has_elapsed(self.pause, self.since_us, tier.now_us()) {
+            return Vec::new();
+        }
+        let has_peers = repairer.has_peers();
+        let (mut due, files) = (log.bucket_holes(has_peers), log.segments.borrow());
+        let limit = log.visible.get().min(log.checkpoints.stored_mark().segment);
+        due.retain(|it| it.end <= limit && (has_peers || it.end > files.first()));
+        due
+    }
+}
+
+impl<P: Platform> UploadRound<'_, P> {
+    /// Uploads the offset ranges that are missing or damaged in the bucket, except those where no
+    /// batch can be recovered.
+    pub(super) async fn refill(&mut self) -> Result<(), TierError> {
+        let due = self.state.refill_backoff.due_ranges(self.tiering);
+        if due.is_empty() {
+            return Ok(());
+        }
+        let (began_us, mut rewritten) = (self.tier.now_us(), 0);
+        for offsets in due {
+            if rewritten < MAX_SEGMENTS_PER_ROUND && self.is_worth_rewriting(&offsets).await? {
+                self.rewrite(offsets).await?;
+                rewritten += 1;
+            }
+        }
+        let since_us = self.tier.now_us();
+        let rest = DUTY_CYCLE_PAUSE_MAX.min(
+            Duration::from_micros(since_us.saturating_sub(began_us)) * DUTY_CYCLE_PAUSE_FACTOR,
+        );
+        let pause = (2 * self.state.refill_backoff.pause).clamp(PAUSE_MIN, PAUSE_MAX).max(rest);
+        self.state.refill_backoff =
+            Backoff { since_us, pause: if rewritten > 0 { PAUSE_MIN } else { pause } };
+        Ok(())
+    }
+
+    /// Whether `offsets` should be uploaded again. That is so if they have no object, or if another
+    /// copy has a batch that their object lacks. It is also so if the object is marked as damaged
+    /// but turns out to hold every batch, because a new upload clears that mark.
+    pub(super) async fn is_worth_rewriting(&self, offsets: &Range<u64>) -> Result<bool, TierError> {
+        let Some(listed) = self.log.published_segment(offsets.start) else { return Ok(true) };
+        let audit = self.tier.audit(self.log.object(listed), &self.log.no_rate_limit()).await?;
+        let mut is_refused = true;
+        for lost in audit.lost_offsets(offsets.clone()) {
+            let mut gap = GapFetcher::new(self.repairer, lost.clone());
+            let Err(why) = gap.fetch(lost.start).await else { return Ok(true) };
+            if gap.next_available_after(lost.start).await < lost.end {
+                return Ok(true);
+            }
+            is_refused = is_refused && self.repairer.is_refusal_final(&lost, &why).await;
+        }
+        if is_refused {
+            self.repairer.count_object_refusal(offsets);
+        }
+        Ok(audit.lost_offsets(offsets.clone()).next().is_none())
+    }
+
+    /// Uploads and publishes new objects for `offsets`, which are either one published segment or a
+    /// hole. The objects hold every batch that is intact on the disk or in the bucket, or that
+    /// another replica supplies.
+    pub(super) async fn rewrite(&mut self, offsets: Range<u64>) -> Result<(), TierError> {
+        let (tier, mut objects) = (self.tier, Vec::new());
+        self.state.is_swept = false;
+        if let Err(error) = Box::pin(self.upload_range(offsets.clone(), &mut objects)).await {
+            // Delete the partial uploads now, because garbage collection keeps them while the range
+            // is damaged.
+            for kind in [FileKind::Log, FileKind::Index] {
+                for object in &objects {
+                    tier.store.delete(&object.key(self.log.location.incarnation, kind)).await?;
+                }
+            }
+            return Err(error);
+        }
+        let start = self.log.visible_start.get();
+        let lost = objects.iter().find(|it| it.is_damaged && it.end > start).map(|it| it.base);
+        self.publish_replacing(offsets.clone(), objects).await?;
+        self.remote.suspect_segments.borrow_mut().remove(&offsets.start);
+        match lost {
+            Some(segment) => self.log.shared.notify(&Notice::UploadedDamaged { segment }),
+            None => self.report_object_repaired(offsets.start),
+        }
+        Ok(())
+    }
+
+    async fn upload_range(
+        &self,
+        offsets: Range<u64>,
+        objects: &mut Vec<RemoteSegment>,
+    ) -> Result<(), TierError> {
+        let (log, tier, mut next) = (self.log, self.tier, offsets.start);
+        let mut gap = GapFetcher::new(self.repairer, offsets.clone());
+        while next < offsets.end {
+            let _permit = tier.acquire_buffer_permit(OBJECT_BYTES).await;
+            // End the object at a file boundary, because a file can be evicted only if an object
+            // ends where it does.
+            let end = log.segments.borrow().after(next).unwrap_or(u64::MAX).min(offsets.end);
+            let (base, mut bytes, mut last_timestamp) = (next, Vec::new(), 0);
+            while next < end && bytes.len() < OBJECT_BYTES {
+                self.writable_generation()?;
+                let batches = match self.local_or_bucket_batches(next).await? {
+                    Ok(batches) => batches,
+                    Err(_) if let Ok(batches) = gap.fetch(next).await => batches,
+                    Err(_) if next > base => break,
+                    Err(resume) => {
+                        next = gap.next_available_after(next).await.min(resume).min(end);
+                        last_timestamp = match self.local_or_bucket_batches(next).await? {
+                            Ok(later) => later[0].0.base_timestamp,
+                            Err(_) => log.end.extent().last_timestamp,
+                        };
+                        break;
+                    }
+                };
+                for (header, batch) in batches.iter().take_while(|(it, _)| it.base_offset < end) {
+                    if header.base_offset != next || offsets_of(header).end > end {
+                        return Err(TierError::Diverged { offset: next });
+                    }
+                    bytes.extend_from_slice(batch);
+                    next = offsets_of(header).end;
+                }
+            }
+            let (end, generation) = (next, self.writable_generation()?);
+            let segment =
+                RemoteSegment { base, end, generation, last_timestamp, ..Default::default() };
+            objects.push(tier.upload_from_memory(log.object(segment), bytes.into()).await?);
+        }
+        Ok(())
+    }
+
+    /// Reads the batches at `offset` from the disk or the bucket. If neither has them, the inner
+    /// `Err` is the next offset that either may have.
+    async fn local_or_bucket_batches(
+        &self,
+        offset: u64,
+    ) -> Result<Result<Batches, u64>, TierError> {
+        let resume = match self.local_batches(offset).await? {
+            Ok(batches) => return Ok(Ok(batches)),
+            Err(resume) => resume,
+        };
+        let read = loop {
+            match read::read_published(self.log, self.remote, offset, READ_BYTES).await {
+                Err(PollError::Fetching) => {
+                    self.tier.platform.clock().sleep(Duration::from_millis(5)).await
+                }
+                read => break read,
+            }
+            self.writable_generation()?;
+        };
+        Ok(self.verify_read_result(read, offset)?.map_err(|next| next.min(resume)))
+    }
+
+    /// Like `local_or_bucket_batches`, but reads only from the disk.
+    pub(super) async fn local_batches(
+        &self,
+        offset: u64,
+    ) -> Result<Result<Batches, u64>, TierError> {
+        let view = &self.log.view;
+        let (start, end) =
+            view.readable_range(ReaderKind::Replicator).map_err(|_| TierError::Closed)?;
+        let first = view.segments.borrow().first().max(start);
+        if !(first..end).contains(&offset) {
+            return Ok(Err(if offset < first { first } else { u64::MAX }));
+        }
+        let query = PollQuery::new(From::Offset(offset), u32::MAX, READ_BYTES);
+        let replaced = self.log.replacement_count.get();
+        let read = Box::pin(read::poll(view, query, ReaderKind::Replicator, start, end)).await;
+        if self.log.replacement_count.get() != replaced {
+            // The poll may have cached a file that a repair has replaced meanwhile.
+            view.invalidate_sealed_caches();
+            return Err(TierError::Closed);
+        }
+        let read =
+            read.map(|it| it.pieces.iter().map(AsRef::as_ref).collect::<Vec<_>>().concat().into());
+        self.verify_read_result(read, offset)
+    }
+
+    fn verify_read_result(
+        &self,
+        read: Result<Bytes, PollError>,
+        offset: u64,
+    ) -> Result<Result<Batches, u64>, TierError> {
+        match read {
+            Ok(bytes) => Ok(verified_batches(self.log.location.partition_id, &bytes, offset)
+                .map_err(|_| offset + 1)),
+            Err(error) if let Some((_, resume)) = self.log.damage_location(&error) => {
+                Ok(Err(resume.unwrap_or(u64::MAX).max(offset + 1)))
+            }
+            Err(error) => Err(TierError::unavailable(error.to_string())),
+        }
+    }
+}

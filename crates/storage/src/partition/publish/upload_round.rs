@@ -1,0 +1,377 @@
+//! A partition's writes to the bucket. They run in rounds, one at a time, with these steps:
+//!
+//! | Step | What a crash or a lost reply after it leaves |
+//! | --- | --- |
+//! | The manifest is read and compared with the local log | |
+//! | An empty manifest is created | A partition without segments |
+//! | Sealed segments and their indexes are uploaded | Garbage |
+//! | A conditional write adds them to the manifest | Segments that the next read of the manifest adopts |
+//! | Objects are verified before eviction, and replaced if they are damaged | Garbage |
+//! | Objects that the manifest does not list are deleted after a grace period | Garbage |
+
+use std::ops::Range;
+use std::path::Path;
+use std::rc::Rc;
+
+use corelog_format::OffsetEntry;
+use corelog_format::checksum::xxh3;
+use corelog_format::tier::{Garbage, RemoteManifest, RemoteSegment, manifest_key};
+use corelog_io::store::{StoreErrorKind, Version};
+use corelog_io::task::join_all;
+use corelog_io::{IoError, IoOp, Open, Platform};
+
+use super::state::BucketEnd;
+use super::verify::LostObjectChecks;
+use super::{Tiering, upload_missing};
+use crate::notice::Notice;
+use crate::partition::SealedSegment;
+use crate::partition::files::LogFiles;
+use crate::partition::repair::Repairer;
+use crate::resources::scheduler::IoClass;
+use crate::tier::deletion_permit::DeletionReason;
+use crate::tier::remote::{DamageState, RemoteLog};
+use crate::tier::upload::UploadSource;
+use crate::tier::{Tier, TierError, has_elapsed};
+
+/// A round uploads up to this many segments, and stops adding more at this many bytes.
+pub(super) const MAX_SEGMENTS_PER_ROUND: usize = 32;
+pub(super) const MAX_BYTES_PER_ROUND: u64 = 256 << 20;
+
+/// The state that a partition keeps between upload rounds.
+#[derive(Default)]
+pub(super) struct PublisherState {
+    /// The last known state of the bucket's manifest. `None` until the manifest has been read, and
+    /// after a write with an unknown result.
+    pub(super) stored_manifest: Option<StoredManifest>,
+    /// The segments that were uploaded, and are not yet known to be in the bucket's manifest.
+    pub(super) pending_segments: Vec<RemoteSegment>,
+    /// Whether no object has become garbage since the last listing of the bucket.
+    pub(super) is_swept: bool,
+    /// Whether the last listing found objects that the manifest does not list, and that the next
+    /// upload may turn into garbage.
+    pub(super) has_unlisted_objects: bool,
+    /// The accepted losses that the last scan for garbage stored in the bucket, or `None` until a
+    /// scan succeeds.
+    pub(super) gaps: Option<Vec<Range<u64>>>,
+    pub(super) garbage: Garbage,
+    pub(super) refill_backoff: upload_missing::Backoff,
+    pub(super) lost_object_checks: LostObjectChecks,
+}
+
+/// The known state of the manifest in the bucket.
+#[derive(Default)]
+pub(super) struct StoredManifest {
+    /// The object version for conditional writes, or `None` if the bucket has no manifest.
+    pub(super) version: Option<Version>,
+    pub(super) sequence: u64,
+    pub(super) start: u64,
+    pub(super) offsets_checksum: u64,
+    pub(super) written_at_us: u64,
+    /// Whether the manifest must be rewritten, because it lacks segments or lists unwanted ones.
+    pub(super) is_outdated: bool,
+    /// Whether this run's last write produced the manifest.
+    pub(super) is_written_by_this_run: bool,
+    /// The manifest's segments, while this node's ownership of the bucket is not confirmed yet.
+    /// Until it is, they stay in the manifest even if retention deletes them locally.
+    pub(super) inherited: Option<Vec<RemoteSegment>>,
+}
+
+impl<P: Platform> Tiering<P> {
+    pub(super) fn is_round_due(&self) -> bool {
+        let Tiering { log, tier, remote, .. } = self;
+        let (publisher, state) = (self.publisher.borrow(), self.state());
+        if self.generation().is_none() {
+            return remote.is_manifest_awaited();
+        }
+        let (known, segments) = (remote.manifest.borrow(), log.segments.borrow());
+        let Some(stored) = &publisher.stored_manifest else {
+            return segments.active() > 0
+                || log.awaits_offsets.get()
+                || state.manifest_check_requests.is_pending()
+                || matches!(state.bucket_end, BucketEnd::Ahead | BucketEnd::ProbeFailed);
+        };
+        // In reverse order, the first entry is the segment that holds the visible end. The second
+        // is the newest segment that is sealed and wholly visible.
+        let mut visible =
+            segments.first_offsets().rev().skip_while(|base| *base > log.visible.get());
+        visible.nth(1).is_some_and(|last| last >= known.end())
+            || self.must_publish(stored)
+            || state.manifest_check_requests.is_pending()
+            || state.is_diverged
+            || !remote.evicted_with_file.borrow().is_empty()
+            || remote.suspect_segments.borrow().values().any(|known| *known != DamageState::Lost)
+            || self.evictable_end(u64::MAX).is_some_and(|due| due > state.verified_end)
+            || !publisher.lost_object_checks.due_segments(self).is_empty()
+            || !publisher.refill_backoff.due_ranges(self).is_empty()
+            || publisher.gaps != Some(log.gaps.accepted())
+            || match publisher.garbage.keys.is_empty() {
+                true => !publisher.is_swept,
+                false => {
+                    has_elapsed(tier.config.delete_after, publisher.garbage.since_us, tier.now_us())
+                        && log.deletion_permit(DeletionReason::Garbage).is_ok()
+                }
+            }
+    }
+
+    fn must_publish(&self, stored: &StoredManifest) -> bool {
+        let has_changed =
+            |offsets: Vec<_>| stored.offsets_checksum != offsets_checksum_of(&offsets);
+        stored.is_outdated
+            || match stored.inherited {
+                Some(_) => !self.tier.ownership.is_provisional(),
+                None => stored.start < self.remote.manifest.borrow().start,
+            }
+            || (has_elapsed(
+                self.tier.config.offsets_every,
+                stored.written_at_us,
+                self.tier.now_us(),
+            ) && self.log.host().consumer_offset_entries().is_some_and(has_changed))
+    }
+
+    pub(super) async fn run_round(self: &Rc<Self>) -> Result<(), TierError> {
+        let Tiering { log, repairer, tier, remote, .. } = &**self;
+        let (generation, checks) = (self.generation(), self.state().manifest_check_requests);
+        if generation.is_none() && !remote.is_manifest_awaited() {
+            return Ok(());
+        }
+        let mut state = self.publisher.take();
+        state.stored_manifest.take_if(|_| checks.is_pending());
+        let mut round =
+            UploadRound { log, repairer, tiering: self, tier, remote, generation, state };
+        let result = round.run().await;
+        self.publisher.replace(round.state);
+        self.update(|state| state.manifest_check_requests.completed = checks.requested);
+        result
+    }
+}
+
+pub(super) fn offsets_checksum_of(offsets: &[OffsetEntry]) -> u64 {
+    xxh3(&RemoteManifest { offsets: offsets.to_vec(), ..RemoteManifest::default() }.encode())
+}
+
+pub(super) fn unknown_length_error(path: &Path) -> TierError {
+    IoError::other(IoOp::Read, path, "the segment cannot be measured").into()
+}
+
+pub(super) struct UploadRound<'a, P: Platform> {
+    pub(super) log: &'a LogFiles<P>,
+    pub(super) repairer: &'a Rc<Repairer<P>>,
+    pub(super) tiering: &'a Rc<Tiering<P>>,
+    pub(super) tier: &'a Rc<Tier<P>>,
+    pub(super) remote: &'a RemoteLog,
+    /// `None` while the partition may only read.
+    pub(super) generation: Option<u64>,
+    pub(super) state: PublisherState,
+}
+
+impl<P: Platform> UploadRound<'_, P> {
+    async fn run(&mut self) -> Result<(), TierError> {
+        if self.state.stored_manifest.is_none() {
+            self.reconcile().await?;
+        }
+        let Some(stored) = &self.state.stored_manifest else { return Ok(()) };
+        // Update an outdated bucket manifest first, because a segment must not be evicted before
+        // that manifest lists it.
+        if stored.is_outdated {
+            self.publish().await?;
+        }
+        let returned = Box::pin(self.process_returned_files()).await;
+        // Eviction is prepared before the uploads, so that a full disk does not wait for them.
+        let eviction_check = self.verify_for_eviction(u64::MAX).await;
+        let fresh = self.next_upload_offset();
+        let uploaded = self.upload().await;
+        let is_due = |stored| self.tiering.must_publish(stored);
+        if !self.state.pending_segments.is_empty()
+            || self.state.stored_manifest.as_ref().is_some_and(is_due)
+        {
+            self.publish().await?;
+        }
+        let eviction_check = if eviction_check.is_ok() {
+            self.verify_for_eviction(fresh).await
+        } else {
+            eviction_check
+        };
+        self.log.forget_disproved_forks().await;
+        let collected = self.collect_garbage().await;
+        // Stop if processing the local files of evicted segments failed. The remaining steps read
+        // the objects of evicted segments, and such reads would wait until those files are
+        // processed.
+        returned?;
+        let verified = self.verify_suspects().await;
+        uploaded.and(eviction_check).and(collected).and(verified).and(self.refill().await)
+    }
+
+    /// Returns the first offset that has not been uploaded.
+    fn next_upload_offset(&self) -> u64 {
+        let published = self.remote.manifest.borrow().end();
+        self.state.pending_segments.last().map_or(published, |last| last.end)
+    }
+
+    /// Returns the generation to write with, or an error if the partition may no longer write to
+    /// the bucket.
+    pub(super) fn writable_generation(&self) -> Result<u64, TierError> {
+        let is_fenced = self.tier.ownership.is_fenced();
+        self.generation.filter(|_| self.log.may_maintain() && !is_fenced).ok_or(TierError::Closed)
+    }
+
+    /// Records `segments` as published, except for any that retention has deleted meanwhile.
+    pub(super) fn set_published(&self, segments: Vec<RemoteSegment>, last_timestamp: u64) {
+        let mut known = self.remote.manifest.borrow_mut();
+        let has_changed = known.segments != segments;
+        if segments.iter().any(|new| known.holding(new.base).is_some_and(|old| old != new)) {
+            self.tier.cache.invalidate_partition(self.log.location.incarnation);
+            self.log.replacement_count.update(|count| count + 1);
+        }
+        known.segments = segments;
+        known.last_timestamp = known.last_timestamp.max(last_timestamp);
+        let start = known.start;
+        known.trim(start);
+        let end = known.end();
+        drop(known);
+        self.tiering.update(|state| state.confirmed_end = end);
+        self.tiering
+            .update(|state| state.manifest_copy_requests.requested += u64::from(has_changed));
+    }
+
+    /// Uploads the next sealed segments. The uploads before the first failure are added to
+    /// `pending_segments`.
+    async fn upload(&mut self) -> Result<(), TierError> {
+        let (log, generation) = (self.log, self.writable_generation()?);
+        let next = self.next_upload_offset();
+        let (mut sealed, mut bytes) = (self.log.local_segments().await, 0);
+        // A replica's batches above the visible end may still be truncated.
+        let visible = log.visible.get();
+        sealed.retain(|segment| segment.first_offset >= next && segment.end_offset <= visible);
+        match sealed.iter().position(|segment| self.repairer.expects_repair(segment.first_offset)) {
+            // The first segment is awaiting a repair. `Closed` ends the upload without reporting a
+            // failure, and the next periodic check of the partition tries again.
+            Some(0) => return Err(TierError::Closed),
+            sound => sealed.truncate(sound.unwrap_or(usize::MAX)),
+        }
+        sealed.truncate(MAX_SEGMENTS_PER_ROUND.saturating_sub(self.state.pending_segments.len()));
+        sealed.retain(|segment| {
+            let fits = bytes < MAX_BYTES_PER_ROUND;
+            bytes += segment.bytes.unwrap_or(0);
+            fits
+        });
+        let Some(last) = sealed.last() else { return Ok(()) };
+        let final_end = log.finalize_segments(last.end_offset).await;
+        sealed.retain(|segment| segment.end_offset <= final_end);
+        if sealed.is_empty() {
+            return Err(TierError::Closed);
+        }
+        let results =
+            join_all(sealed.iter().map(|segment| self.upload_segment(segment, generation))).await;
+        for (segment, result) in sealed.iter().zip(results) {
+            self.state.is_swept &= result.is_ok();
+            match result {
+                Ok(uploaded) => self.state.pending_segments.push(uploaded),
+                // Retention has deleted the segment meanwhile.
+                Err(_) if segment.first_offset < log.segments.borrow().first() => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) async fn upload_segment(
+        &self,
+        sealed: &SealedSegment,
+        generation: u64,
+    ) -> Result<RemoteSegment, TierError> {
+        let (log, tier, base) = (self.log, self.tier, sealed.first_offset);
+        let _permit = tier.acquire_upload_permit().await;
+        let is_returned = self.remote.evicted_with_file.borrow().contains(&base);
+        let is_wanted = || {
+            self.writable_generation().is_ok()
+                && (is_returned || base >= log.segments.borrow().first())
+        };
+        let hints = log.stored_index(base).await.entries().to_vec();
+        let path = log.log_path(base);
+        let file = log.shared.open(&path, Open::default()).await?;
+        let bytes = sealed.bytes.ok_or_else(|| unknown_length_error(&path))?;
+        let (end, last_timestamp) = (sealed.end_offset, sealed.last_timestamp);
+        let segment =
+            RemoteSegment { base, end, generation, bytes, last_timestamp, ..Default::default() };
+        let (file, object) =
+            (log.shared.scheduled_file(IoClass::Upload, file), log.object(segment));
+        let local = UploadSource { file, path: &path, object, hints, is_wanted: &is_wanted };
+        is_wanted().then_some(()).ok_or(TierError::Closed)?;
+        let uploaded = tier.upload(&local).await?;
+        tier.update_stats(|stats| {
+            stats.uploaded_segments += 1;
+            stats.uploaded_bytes += bytes;
+            stats.damaged_uploads += u64::from(uploaded.is_damaged);
+        });
+        if uploaded.is_damaged {
+            log.shared.notify(&Notice::UploadedDamaged { segment: base });
+            self.repairer.report_damage(base);
+        }
+        Ok(uploaded)
+    }
+
+    /// Writes the manifest with the pending segments, the log's start and the consumer offsets.
+    pub(super) async fn publish(&mut self) -> Result<(), TierError> {
+        self.publish_replacing(0..0, Vec::new()).await
+    }
+
+    /// Like [`UploadRound::publish`], but `objects` replace the segments that hold `offsets`.
+    pub(super) async fn publish_replacing(
+        &mut self,
+        offsets: Range<u64>,
+        objects: Vec<RemoteSegment>,
+    ) -> Result<(), TierError> {
+        let (log, tier, generation) = (self.log, self.tier, self.writable_generation()?);
+        let unread = || TierError::unavailable("the last write of the manifest has failed");
+        let stored = self.state.stored_manifest.take().ok_or_else(unread)?;
+        let mut manifest = self.remote.manifest.borrow().clone();
+        let first = manifest.segments.partition_point(|listed| listed.end <= offsets.start);
+        let end = manifest.segments.partition_point(|listed| listed.base < offsets.end);
+        manifest.segments.splice(first..end, objects);
+        manifest.segments.extend(&self.state.pending_segments);
+        let listed = manifest.segments.len();
+        manifest.trim(manifest.start.max(stored.start));
+        let is_provisional = stored.inherited.is_some() && tier.ownership.is_provisional();
+        if let Some(inherited) = stored.inherited.as_ref().filter(|_| is_provisional) {
+            let trimmed = inherited.partition_point(|segment| segment.end <= manifest.start);
+            manifest.segments.splice(..0, inherited[..trimmed].iter().copied());
+            manifest.start = stored.start;
+        }
+        (manifest.generation, manifest.sequence) = (generation, stored.sequence + 1);
+        // The log's last timestamp is an upper bound for every batch, including batches that
+        // retention has deleted.
+        manifest.last_timestamp = manifest.last_timestamp.max(log.end.extent().last_timestamp);
+        manifest.offsets = log.host().consumer_offset_entries().unwrap_or(manifest.offsets);
+        let has_dropped = manifest.start > stored.start || manifest.segments.len() < listed;
+        let is_confirmed = stored.inherited.is_some() && !is_provisional;
+        self.state.is_swept &= !has_dropped && !is_confirmed && !self.state.has_unlisted_objects;
+        let key = manifest_key(manifest.incarnation);
+        let write = tier.store.put_if(&key, manifest.encode().into(), stored.version.as_ref());
+        let version = match write.await {
+            // Read the manifest again to find out which write won.
+            Err(error) if error.kind == StoreErrorKind::Conflict => {
+                self.reconcile().await?;
+                return Err(error.into());
+            }
+            written => written?,
+        };
+        self.state.pending_segments.clear();
+        self.state.stored_manifest = Some(StoredManifest {
+            version: Some(version),
+            sequence: manifest.sequence,
+            start: manifest.start,
+            offsets_checksum: offsets_checksum_of(&manifest.offsets),
+            written_at_us: tier.now_us(),
+            is_outdated: false,
+            is_written_by_this_run: true,
+            inherited: is_provisional.then(|| manifest.segments.clone()),
+        });
+        let has_first_offsets =
+            !manifest.offsets.is_empty() && stored.offsets_checksum == offsets_checksum_of(&[]);
+        self.tiering.update(|state| {
+            state.manifest_copy_requests.requested += u64::from(has_dropped || has_first_offsets)
+        });
+        self.set_published(manifest.segments, manifest.last_timestamp);
+        Ok(())
+    }
+}

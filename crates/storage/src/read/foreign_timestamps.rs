@@ -1,0 +1,279 @@
+//! Lookup by time among foreign batches, which are batches that another server has timestamped.
+//! Their timestamps may decrease, so a binary search cannot find the first batch at or after a
+//! given time.
+//!
+//! The first lookup that reaches a segment with such batches scans it once, and samples the running
+//! maximum of the timestamps. Later lookups read only about one index step of the log.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use corelog_io::Platform;
+
+use super::LogView;
+use super::cursor::Cursor;
+use super::damage;
+use super::segment_source::{ReadPosition, SegmentSource};
+use crate::error::PollError;
+use crate::resources::scheduler::IoClass;
+use crate::segment::scanner::{BatchWalker, ReadFault, expect_at};
+use crate::signal::Signal;
+
+const READ_BYTES: usize = 256 << 10;
+/// The maximum number of samples per segment, at 24 bytes each. Beyond that, their spacing is
+/// doubled.
+const SAMPLES_MAX: usize = 1 << 10;
+
+/// The cached timestamp data of a partition's foreign batches, which another server has
+/// timestamped.
+#[derive(Default)]
+pub(crate) struct ForeignTimestamps {
+    /// Batches below this offset are foreign. This server has timestamped the rest.
+    end: u64,
+    /// When the log was opened. All foreign batches are older.
+    opened_us: u64,
+    /// The time index of each scanned segment, by its first offset.
+    indexes: RefCell<BTreeMap<u64, Rc<TimeIndex>>>,
+    /// The upper bound on the timestamps of each scanned segment, by its first offset.
+    max_timestamp: RefCell<BTreeMap<u64, u64>>,
+    /// Whether a task is scanning a segment. Only one scan runs at a time, and other tasks wait for
+    /// it.
+    is_scanning: Cell<bool>,
+    scan_finished: Rc<Signal>,
+}
+
+impl ForeignTimestamps {
+    pub(crate) fn new(end: u64, opened_us: u64) -> Self {
+        ForeignTimestamps { end, opened_us, ..ForeignTimestamps::default() }
+    }
+
+    /// Returns the first offset that is not foreign.
+    pub(crate) fn end(&self) -> u64 {
+        self.end
+    }
+
+    /// Returns the cached time index of a segment's foreign batches.
+    pub(super) fn time_index(&self, segment: u64) -> Option<Rc<TimeIndex>> {
+        self.indexes.borrow().get(&segment).cloned()
+    }
+
+    /// Returns an upper bound on the timestamps of the foreign batches in `segment`, or `None` if
+    /// [`max_foreign_timestamp`] has not computed it yet.
+    pub(crate) fn max_timestamp(&self, segment: u64) -> Option<u64> {
+        self.max_timestamp.borrow().get(&segment).copied()
+    }
+
+    /// Forgets the segments below `first`, which were trimmed.
+    pub(crate) fn trim(&self, first: u64) {
+        self.indexes.borrow_mut().retain(|segment, _| *segment >= first);
+        self.max_timestamp.borrow_mut().retain(|segment, _| *segment >= first);
+    }
+}
+
+/// Marks a scan as finished when dropped, so that another poll takes over if the scanning poll is
+/// cancelled.
+struct ScanGuard<'a>(&'a ForeignTimestamps);
+
+impl Drop for ScanGuard<'_> {
+    fn drop(&mut self) {
+        self.0.is_scanning.set(false);
+        self.0.scan_finished.raise();
+    }
+}
+
+/// Samples of the running maximum timestamp over a segment's readable foreign batches.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct TimeIndex {
+    /// The highest timestamp of all batches, or `None` if there is no batch.
+    highest: Option<u64>,
+    samples: Vec<TimeSample>,
+    /// The approximate number of bytes between two samples.
+    step: u64,
+    /// Whether some of the batches cannot be read.
+    has_damage: bool,
+    /// Whether damage follows the last readable batch.
+    pub(super) ends_in_damage: bool,
+    /// Whether the device failed to read some bytes. Another scan may succeed.
+    has_read_errors: bool,
+}
+
+/// The start of a batch, and the highest timestamp of all earlier batches (`None` for the first
+/// batch).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct TimeSample {
+    highest_before: Option<u64>,
+    position: u64,
+    offset: u64,
+}
+
+impl TimeIndex {
+    /// Records where a batch or a damaged range begins.
+    fn record_position(&mut self, position: u64, offset: u64) {
+        let sample = TimeSample { highest_before: self.highest, position, offset };
+        let step = self.step;
+        match self.samples.last_mut() {
+            // Add no sample directly after damage. The damaged range may have held the matching
+            // batch, so a lookup must start at the damage and report it.
+            _ if self.ends_in_damage => {}
+            // Among positions with the same running maximum, keep the last, which saves the most
+            // reading.
+            Some(last) if last.highest_before == sample.highest_before => *last = sample,
+            Some(last) if last.position / step == position / step => {}
+            _ => self.samples.push(sample),
+        }
+        if self.samples.len() > SAMPLES_MAX {
+            self.step = step.saturating_mul(2);
+            self.samples.dedup_by_key(|sample| sample.position / self.step);
+        }
+    }
+
+    /// Records the timestamp of the next batch.
+    fn record_timestamp(&mut self, time: u64) {
+        self.highest = self.highest.max(Some(time));
+        self.ends_in_damage = false;
+    }
+
+    /// Whether any batch has a timestamp at or after `time`.
+    pub(super) fn reaches(&self, time: u64) -> bool {
+        self.highest >= Some(time)
+    }
+
+    /// Returns the position from which to scan for `time`. No earlier batch is at or after `time`,
+    /// and the first match, if there is one, is within about one sample interval.
+    pub(super) fn scan_start(&self, time: u64) -> Option<ReadPosition> {
+        let older = self.samples.partition_point(|sample| sample.highest_before < Some(time));
+        let TimeSample { position, offset, .. } = *self.samples.get(older.checked_sub(1)?)?;
+        Some(ReadPosition { position, offset, is_from_index: false })
+    }
+}
+
+/// Returns the time index of the foreign part of `segment`, and scans the segment if the index is
+/// not cached. Cancel-safe.
+pub(super) async fn time_index<P: Platform>(
+    view: &Rc<LogView<P>>,
+    segment: u64,
+) -> Result<Rc<TimeIndex>, PollError> {
+    let foreign = &view.foreign;
+    loop {
+        if let Some(times) = foreign.time_index(segment) {
+            return Ok(times);
+        }
+        let scan_finished = foreign.scan_finished.wait();
+        if foreign.is_scanning.replace(true) {
+            scan_finished.await;
+            continue;
+        }
+        let _scan_guard = ScanGuard(foreign);
+        let times = Rc::new(scan_timestamps(view, segment).await?);
+        if !times.has_read_errors && segment >= view.segments.borrow().first() {
+            foreign.indexes.borrow_mut().insert(segment, Rc::clone(&times));
+        }
+        return Ok(times);
+    }
+}
+
+/// Returns an upper bound on the timestamps of the foreign batches in `segment`. An unreadable
+/// batch may have any timestamp up to the time when the log was opened. Scans the segment once.
+/// Cancel-safe.
+pub(crate) async fn max_foreign_timestamp<P: Platform>(
+    view: &Rc<LogView<P>>,
+    segment: u64,
+) -> Result<u64, PollError> {
+    let foreign = &view.foreign;
+    if let Some(latest) = foreign.max_timestamp(segment) {
+        return Ok(latest);
+    }
+    let times = time_index(view, segment).await?;
+    let unread = if times.has_damage { foreign.opened_us } else { 0 };
+    let latest = times.highest.unwrap_or(0).max(unread);
+    if segment >= view.segments.borrow().first() {
+        foreign.max_timestamp.borrow_mut().insert(segment, latest);
+    }
+    Ok(latest)
+}
+
+/// Scans the foreign batches of `segment`, and skips damage.
+async fn scan_timestamps<P: Platform>(
+    view: &Rc<LogView<P>>,
+    segment: u64,
+) -> Result<TimeIndex, PollError> {
+    let after = view.segments.borrow().after(segment);
+    let mut times = TimeIndex { step: view.config.index_step, ..TimeIndex::default() };
+    let mut from = Some(ReadPosition { position: 0, offset: segment, is_from_index: false });
+    while let Some(mut at) = from {
+        let file = view.instance.open_for_reading(segment, &view.log_path(segment)).await?;
+        let source = SegmentSource::open(view, segment).await?;
+        let expect = expect_at(view.location.partition_id, at.offset);
+        let file = Rc::new(view.shared.scheduled_file(IoClass::Poll, file));
+        let mut walker =
+            BatchWalker::new(file, at.position, source.end, source.end, expect, READ_BYTES);
+        let fault = loop {
+            match walker.next().await {
+                Ok(Some(found)) if found.header.base_offset < view.foreign.end => {
+                    times.record_position(at.position, at.offset);
+                    times.record_timestamp(found.header.base_timestamp);
+                    at.position = walker.position();
+                    at.offset = found.header.end_offset().unwrap_or(u64::MAX);
+                    // This batch reaches the next segment's first offset, so it is the last one,
+                    // even if the file has more bytes.
+                    if Some(at.offset) == after {
+                        return Ok(times);
+                    }
+                }
+                Ok(_) => return Ok(TimeIndex { ends_in_damage: false, ..times }),
+                Err(ReadFault::Io(error)) if !error.is_unreadable() => return Err(error.into()),
+                Err(fault) => break fault,
+            }
+        };
+        times.record_position(at.position, at.offset);
+        times.has_read_errors |= matches!(fault, ReadFault::Io(_));
+        (times.has_damage, times.ends_in_damage) = (true, true);
+        from = damage::next_intact_batch(&Cursor::new(source, at)).await?;
+    }
+    Ok(times)
+}
+
+#[cfg(test)]
+mod tests {
+    use corelog_io::sim::Rng;
+
+    use super::*;
+
+    /// Returns the position of the first batch at or after `time`, by linear search.
+    fn oracle(batches: &[(u64, u64)], time: u64) -> Option<u64> {
+        batches.iter().find(|(_, have)| *have >= time).map(|(position, _)| *position)
+    }
+
+    #[test]
+    fn the_first_batch_at_a_time_is_close_after_the_indexed_start() {
+        let mut rng = Rng::new(4);
+        for round in 0..400 {
+            let range = [3, 40, u64::MAX][round % 3];
+            let (step, len) = (rng.between(1, 2_000), rng.between(1, 900));
+            let mut times = TimeIndex { step, ..TimeIndex::default() };
+            let (mut batches, mut position) = (Vec::new(), 0);
+            for i in 0..rng.between(1, 3_000) {
+                let climb = if round % 2 == 0 { i } else { 0 };
+                let time = rng.below(range).saturating_add(climb);
+                times.record_position(position, i);
+                times.record_timestamp(time);
+                batches.push((position, time));
+                position += len;
+            }
+            assert!(times.samples.len() <= SAMPLES_MAX);
+            for _ in 0..50 {
+                let time = match rng.chance(1, 2) {
+                    true => batches[rng.index(batches.len())].1.saturating_add(rng.below(2)),
+                    false => rng.below(range),
+                };
+                let start = times.scan_start(time).map_or(0, |start| start.position);
+                let first = oracle(&batches, time);
+                assert_eq!(times.reaches(time), first.is_some());
+                let end = first.unwrap_or(batches.last().unwrap().0);
+                assert!(start <= end, "{start} {first:?}");
+                assert!(end - start <= 2 * (times.step + len), "{start} {first:?} {}", times.step);
+            }
+        }
+    }
+}

@@ -1,0 +1,335 @@
+//! A segment file opened for polls: its index, and read windows from the shard's cache or the disk.
+
+use std::rc::Rc;
+
+use corelog_format::{IndexEntry, Scan, Step};
+use corelog_io::{IoError, IoOp, Open, Platform, Spawn};
+
+use super::LogView;
+use super::reader_hints::ReaderHint;
+use super::plan::{self, ReadDemand, WindowLimits};
+use crate::dir::read_range;
+use crate::error::PollError;
+use crate::resources::scheduler::IoClass;
+use crate::resources::read_window::{Window, WindowBounds};
+use crate::resources::window_cache::WindowStage;
+use crate::resources::{BytesOf, FileOf};
+use crate::segment::index::{self, SparseIndex};
+use crate::segment::scanner::expect_at;
+use crate::segment::set::index_path;
+
+/// The number of index entries that a reader keeps between polls. They cover 16 MiB of log by
+/// default.
+const EXCERPT_ENTRIES: usize = 256;
+
+/// A position from which to read a segment: a batch with the first offset `offset` begins at
+/// `position`.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct ReadPosition {
+    pub(super) position: u64,
+    pub(super) offset: u64,
+    /// Whether the position comes from the index, and so is trusted only after its batch has been
+    /// verified.
+    pub(super) is_from_index: bool,
+}
+
+impl ReadPosition {
+    pub(super) fn from_entry(entry: IndexEntry) -> Self {
+        ReadPosition { position: entry.position, offset: entry.base_offset, is_from_index: true }
+    }
+}
+
+/// One segment, open for reading.
+pub(super) struct SegmentSource<P: Platform> {
+    pub(super) view: Rc<LogView<P>>,
+    /// The segment's first offset.
+    pub(super) segment: u64,
+    /// The end of the readable bytes: the written position in the active segment, or `u64::MAX` in
+    /// a sealed segment, which is read to the end of its file.
+    pub(super) end: u64,
+    /// A read handle. It is never the locked write handle, because a poll may outlive the
+    /// partition's close.
+    file: Rc<FileOf<P>>,
+    /// The index of a sealed segment. It is empty for the active segment.
+    index: Rc<SparseIndex>,
+    /// Length of the last batch that the reader has read; 0 if unknown.
+    batch_bytes: u64,
+}
+
+impl<P: Platform> SegmentSource<P> {
+    pub(super) async fn open(view: &Rc<LogView<P>>, segment: u64) -> Result<Self, PollError> {
+        Self::resume(view, segment, &ReaderHint::default()).await
+    }
+
+    /// Returns the index entries that the reader should keep for its next poll, if the shard has
+    /// too many readers to keep all their indexes loaded. Each poll would otherwise load a whole
+    /// index.
+    pub(super) fn index_excerpt(&self, position: u64) -> Option<Rc<SparseIndex>> {
+        let (shared, entries) = (&self.view.shared, self.index.entries());
+        if entries.is_empty() || shared.sequential_readers() <= shared.limits().loaded_indexes / 2 {
+            return None;
+        }
+        match entries.len() {
+            // The excerpt is nearly used up, so the next poll loads the index again.
+            EXCERPT_ENTRIES if entries[EXCERPT_ENTRIES * 7 / 8].position < position => None,
+            ..=EXCERPT_ENTRIES => Some(Rc::clone(&self.index)),
+            _ => Some(Rc::new(self.index.excerpt(position, EXCERPT_ENTRIES))),
+        }
+    }
+
+    /// Opens the segment for a reader that continues at `hint`.
+    pub(super) async fn resume(
+        view: &Rc<LogView<P>>,
+        segment: u64,
+        hint: &ReaderHint,
+    ) -> Result<Self, PollError> {
+        let is_active = || segment == view.segments.borrow().active();
+        let end = match is_active() {
+            true => view.end.extent().written.position,
+            false => u64::MAX,
+        };
+        let file = view.instance.open_for_reading(segment, &view.log_path(segment)).await?;
+        let index = match hint.index.clone().or_else(|| view.instance.cached_index(segment)) {
+            Some(index) => index,
+            None if is_active() => Rc::default(),
+            None => Self::load_index(view, segment).await,
+        };
+        Ok(SegmentSource {
+            view: Rc::clone(view),
+            segment,
+            end,
+            file,
+            index,
+            batch_bytes: hint.batch_bytes,
+        })
+    }
+
+    /// Loads the segment's index. Returns an empty index if that fails, which is slower but always
+    /// correct.
+    async fn load_index(view: &Rc<LogView<P>>, segment: u64) -> Rc<SparseIndex> {
+        let path = index_path(&view.location.dir, segment);
+        let opened = view.shared.open(&path, Open::default()).await;
+        let opened = opened.map(|file| view.shared.scheduled_file(IoClass::Poll, file));
+        let loaded = index::load(opened, view.config.index_step).await;
+        let Some(index) = loaded else { return Rc::default() };
+        let index = Rc::new(index);
+        view.instance.cache_index(segment, &index);
+        index
+    }
+
+    /// Calls `inspect` with the segment's index. The active segment's index is borrowed instead of
+    /// copied, because it grows and may have tens of thousands of entries. If the segment was
+    /// sealed meanwhile, its cached index is used.
+    pub(super) fn with_index<T>(&self, inspect: impl FnOnce(&SparseIndex) -> T) -> T {
+        if self.segment == self.view.segments.borrow().active() {
+            return inspect(&self.view.index.borrow());
+        }
+        if self.index.entries().is_empty()
+            && let Some(index) = self.view.instance.cached_index(self.segment)
+        {
+            return inspect(&index);
+        }
+        inspect(&self.index)
+    }
+
+    pub(super) fn segment_start(&self) -> ReadPosition {
+        ReadPosition { position: 0, offset: self.segment, is_from_index: false }
+    }
+
+    /// Returns the position of the index entry that `find` selects, or else the start of the
+    /// segment.
+    pub(super) fn start_from_index(
+        &self,
+        find: impl FnOnce(&SparseIndex) -> Option<IndexEntry>,
+    ) -> ReadPosition {
+        self.with_index(find)
+            .filter(|entry| entry.position > 0)
+            .map_or(self.segment_start(), ReadPosition::from_entry)
+    }
+
+    /// Returns an earlier start after `wrong_entries` consecutive index entries have proved wrong.
+    /// It goes back twice as far each time, so that even a completely wrong index costs few reads.
+    pub(super) fn earlier_start(&self, start: ReadPosition, wrong_entries: u32) -> ReadPosition {
+        self.start_from_index(|index| {
+            let entries = index.entries();
+            let below = entries.partition_point(|entry| entry.position < start.position);
+            let back = 1usize.checked_shl(wrong_entries.saturating_sub(1))?;
+            below.checked_sub(back).map(|slot| entries[slot])
+        })
+    }
+
+    /// Returns a loaded window that holds `at_least` bytes of the batch at `position`, and starts
+    /// the read-ahead after it. `is_urgent` is set if the poll already holds buffers. Cancel-safe:
+    /// the reads continue.
+    ///
+    /// # Errors
+    /// Fails only if a read that this call started fails. A failed read-ahead is repeated.
+    pub(super) async fn window(
+        &self,
+        position: u64,
+        at_least: u64,
+        demand: &ReadDemand,
+        is_urgent: bool,
+    ) -> Result<Rc<Window<BytesOf<P>>>, IoError> {
+        let mut is_minimal = false;
+        loop {
+            let found = self.view.instance.cached_window(self.segment, position).filter(|window| {
+                let is_useful = window.covers(position, at_least) && !window.is_failed();
+                let stage = if is_useful { cache_stage(demand) } else { WindowStage::Consumed };
+                self.view.instance.touch_window(self.segment, window, stage);
+                is_useful
+            });
+            let is_ours = found.is_none();
+            let window = found.unwrap_or_else(|| {
+                self.start_read(position, at_least, is_minimal, demand, is_urgent)
+            });
+            self.read_ahead(&window, position, demand);
+            window.read_finished().await;
+            self.view.shared.wait_for_read_submission().await;
+            if window.bytes().is_some() {
+                return Ok(window);
+            }
+            self.view.instance.remove_window(self.segment, &window);
+            // Only the poll that started the read returns its error. A poll that shared the read
+            // retries it.
+            if is_ours {
+                let path = self.view.log_path(self.segment);
+                let cancelled = || IoError::other(IoOp::Read, path, "the read was cancelled");
+                let error = window.take_error().unwrap_or_else(cancelled);
+                // The unreadable sector may be after the batch, so the batch is tried alone.
+                if !error.is_unreadable() || std::mem::replace(&mut is_minimal, true) {
+                    return Err(error);
+                }
+            }
+        }
+    }
+
+    /// Returns the window with a batch at `position`, if it is already loaded and holds `at_least`
+    /// bytes of that batch.
+    pub(super) fn loaded_window(
+        &self,
+        position: u64,
+        at_least: u64,
+    ) -> Option<Rc<Window<BytesOf<P>>>> {
+        let window = self.view.instance.cached_window(self.segment, position)?;
+        (window.covers(position, at_least) && window.bytes().is_some()).then_some(window)
+    }
+
+    /// Reads up to `len` bytes of the file from `position`, bypassing the cache.
+    pub(super) async fn read_uncached(&self, position: u64, len: u64) -> Result<Vec<u8>, IoError> {
+        let file = self.view.shared.scheduled_file(IoClass::Poll, Rc::clone(&self.file));
+        read_range(&file, position..position + len).await
+    }
+
+    fn window_limits(&self, demand: &ReadDemand) -> WindowLimits {
+        let shared = &self.view.shared;
+        demand
+            .window_limits(shared.limits(), self.view.config.index_step)
+            .at_most(self.window_max())
+            .for_cache_share(shared.cache_bytes_per_reader(), self.batch_bytes)
+    }
+
+    fn window_max(&self) -> u64 {
+        let shared = &self.view.shared;
+        shared.limits().read_bytes.min(shared.max_read_bytes()) as u64
+    }
+
+    /// Starts reading a window with a batch at `position`. If `is_minimal` is set, the window
+    /// covers only `at_least` bytes.
+    fn start_read(
+        &self,
+        position: u64,
+        at_least: u64,
+        is_minimal: bool,
+        demand: &ReadDemand,
+        is_urgent: bool,
+    ) -> Rc<Window<BytesOf<P>>> {
+        let window_limits = self.window_limits(demand);
+        let bounds = match is_minimal {
+            true => WindowBounds { from: position, to: position + at_least, ends_at_batch: false },
+            false => self.with_index(|index| {
+                plan::window(index, self.end, position, at_least, window_limits)
+            }),
+        };
+        // A window that this poll reads to its end need not stay cached, so it may exceed the
+        // reader's share of the cache.
+        let consumed = self.with_index(|index| {
+            plan::fully_consumed_window(index, self.end, position, demand, self.window_max())
+        });
+        let (bounds, stage) =
+            match consumed.filter(|consumed| !is_minimal && consumed.to > bounds.to) {
+                Some(consumed) => (consumed, WindowStage::Consumed),
+                None => (bounds, cache_stage(demand)),
+            };
+        let window = Rc::new(Window::new(bounds, self.end));
+        self.view.instance.start_read(self.segment, &window, &self.file, stage, is_urgent);
+        window
+    }
+
+    /// Starts reading the windows after `window` for a reader at `position`, which is inside
+    /// `window`.
+    pub(super) fn read_ahead(
+        &self,
+        window: &Window<BytesOf<P>>,
+        position: u64,
+        demand: &ReadDemand,
+    ) {
+        let window_limits = self.window_limits(demand);
+        if !window.bounds.ends_at_batch {
+            return;
+        }
+        // The current window may not be in the cache, so it is not looked up there.
+        let cached_at = |at| match at < window.bounds.to {
+            true => Some((window.bounds.to, true)),
+            false => {
+                let window = self.view.instance.cached_window(self.segment, at)?;
+                Some((window.bounds.to, window.bounds.ends_at_batch))
+            }
+        };
+        let next = || {
+            self.with_index(|index| {
+                plan::next_read_ahead(index, self.end, position, window_limits, cached_at)
+            })
+        };
+        while let Some(bounds) = next() {
+            let window = Rc::new(Window::new(bounds, self.end));
+            if !self.view.instance.start_read(
+                self.segment,
+                &window,
+                &self.file,
+                WindowStage::ReadAhead,
+                false,
+            ) {
+                return;
+            }
+        }
+    }
+
+    /// Verifies up to `bytes` of already loaded data from `at` in the background, while the reader
+    /// consumes its last reply. It stops at any fault, which the reader's next poll then finds
+    /// itself.
+    pub(super) fn verify_ahead(&self, at: ReadPosition, bytes: u64) {
+        let (view, segment) = (Rc::clone(&self.view), self.segment);
+        let (expect, until) =
+            (expect_at(view.location.partition_id, at.offset), at.position + bytes);
+        let mut scan = Scan::new(at.position, self.end, u64::MAX, expect);
+        self.view.shared.platform().spawn().spawn(async move {
+            view.shared.wait_for_read_submission().await;
+            while scan.position() < until
+                && let Some(window) = view.instance.cached_window(segment, scan.position())
+                && !window.is_verified(&(scan.position()..scan.position() + 1))
+                && let Some(read) = window.bytes()
+                && let Step::Batch { at, .. } =
+                    scan.next(&read.as_ref()[window.range(&read, scan.position())])
+            {
+                window.mark_verified(at..scan.position());
+            }
+        });
+    }
+}
+
+/// Returns the stage, which determines the order of cache eviction, for a window in use. Only a
+/// sequential reader is expected to read its window again.
+fn cache_stage(demand: &ReadDemand) -> WindowStage {
+    if demand.sequential_bytes > 0 { WindowStage::Current } else { WindowStage::Consumed }
+}

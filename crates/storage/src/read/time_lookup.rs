@@ -1,0 +1,194 @@
+//! Finds the first batch at or after a given time.
+//!
+//! Foreign batches, which another server has timestamped, come first: see `foreign_timestamps`.
+//! This server's timestamps ascend, so a binary search over each segment's first batch finds the
+//! segment. The index narrows the range, and the rest is scanned and verified.
+//!
+//! Damage outside the scanned range is ignored. Damage inside it may hide the requested batch, so
+//! the poll fails with an error that has the offset after the damage.
+
+use std::rc::Rc;
+
+use corelog_io::Platform;
+
+use super::LogView;
+use super::cursor::Cursor;
+use super::damage::{ONE_BATCH, error_with_resume_offset, hole_error};
+use super::foreign_timestamps::{self, TimeIndex};
+use super::plan::ReadDemand;
+use super::segment_source::{ReadPosition, SegmentSource};
+use crate::error::PollError;
+
+/// The result of a lookup by time among the foreign batches.
+pub(super) enum ForeignLookup {
+    /// The offset of the first foreign batch at or after the time.
+    Found(u64),
+    /// No readable foreign batch matches. The listed segments have damage after the last readable
+    /// batch.
+    NotFound(Vec<(u64, Rc<TimeIndex>)>),
+}
+
+/// Finds the first batch at or after `time` among the batches that another server has timestamped.
+pub(super) async fn find_in_foreign_batches<P: Platform>(
+    view: &Rc<LogView<P>>,
+    time: u64,
+    start: u64,
+) -> Result<ForeignLookup, PollError> {
+    let end = if start < view.foreign.end() { view.foreign.end() } else { 0 };
+    let segments: Vec<u64> =
+        view.segments.borrow().first_offsets().take_while(|segment| *segment < end).collect();
+    let mut damaged_ends = Vec::new();
+    for segment in segments {
+        let times = foreign_timestamps::time_index(view, segment).await?;
+        let this = [(segment, Rc::clone(&times))];
+        if times.reaches(time)
+            && let Some(found) = find_in_segments(view, &this, time).await?
+        {
+            let hidden = if found == segment {
+                find_in_segments(view, &damaged_ends, time).await?
+            } else {
+                None
+            };
+            return clamp_to_start(view, hidden.unwrap_or(found), start).map(ForeignLookup::Found);
+        }
+        // If this segment has no readable batch, the damage at the end of earlier segments extends
+        // through it.
+        damaged_ends.retain(|_| !times.reaches(0));
+        damaged_ends.extend(this.into_iter().filter(|_| times.ends_in_damage));
+    }
+    Ok(ForeignLookup::NotFound(damaged_ends))
+}
+
+/// The offset of the first batch of `segments` at or after `time`.
+pub(super) async fn find_in_segments<P: Platform>(
+    view: &Rc<LogView<P>>,
+    segments: &[(u64, Rc<TimeIndex>)],
+    time: u64,
+) -> Result<Option<u64>, PollError> {
+    for (segment, times) in segments {
+        let source = SegmentSource::open(view, *segment).await?;
+        let from = times.scan_start(time).unwrap_or(source.segment_start());
+        if let Some(offset) = scan_for_time(source, from, time).await? {
+            return Ok(Some(offset));
+        }
+    }
+    Ok(None)
+}
+
+/// Returns the offset of the first batch at or after `time` among the written batches that this
+/// server has timestamped. The caller has already established that no foreign batch matches.
+pub(super) async fn find_in_own_batches<P: Platform>(
+    view: &Rc<LogView<P>>,
+    time: u64,
+    start: u64,
+) -> Result<Option<u64>, PollError> {
+    let mut segments: Vec<u64> = view.segments.borrow().first_offsets().collect();
+    // Skip the segments that hold only batches timestamped by another server. The last segment with
+    // such batches stays, because this server's first batches may follow in it. No foreign batch
+    // matched, so that segment begins before `time`.
+    let foreign = segments.partition_point(|segment| *segment < view.foreign.end());
+    segments.drain(..foreign.saturating_sub(1));
+    // The batch is in the last segment that is known to begin before `time`, or is the first batch
+    // of a later segment.
+    let (mut low, mut high) = (foreign.min(1), segments.len());
+    while low < high {
+        let middle = low + (high - low) / 2;
+        match first_readable_timestamp(view, &segments[middle..high]).await? {
+            Some((at, first)) if first < time => low = middle + at + 1,
+            _ => high = middle,
+        }
+    }
+    for segment in segments.split_off(low.saturating_sub(1)) {
+        let source = SegmentSource::open(view, segment).await?;
+        let from = own_scan_start(&source, time);
+        if let Some(offset) = scan_for_time(source, from, time).await? {
+            return clamp_to_start(view, offset, start).map(Some);
+        }
+    }
+    if low == 0 {
+        // No existing segment begins before `time` or has a match, so missing files before the
+        // first segment may have held the requested batch.
+        clamp_to_start(view, view.segments.borrow().first(), start)?;
+    }
+    Ok(None)
+}
+
+/// Clamps the `offset` that a lookup found to the log's `start`. Fails if missing files may hide an
+/// earlier match.
+fn clamp_to_start<P: Platform>(
+    view: &LogView<P>,
+    offset: u64,
+    start: u64,
+) -> Result<u64, PollError> {
+    let first = view.segments.borrow().first();
+    // Files that are missing before the first segment may have held an earlier match.
+    if offset == first && start < first {
+        Err(hole_error(start, first))
+    } else {
+        Ok(offset.max(start))
+    }
+}
+
+/// Returns a position in the segment before which no batch timestamped by this server is at or
+/// after `time`.
+fn own_scan_start<P: Platform>(source: &SegmentSource<P>, time: u64) -> ReadPosition {
+    let foreign = &source.view.foreign;
+    let older = source
+        .with_index(|index| index.before_time(foreign.end(), time))
+        .map(ReadPosition::from_entry);
+    let after_foreign = || foreign.time_index(source.segment)?.scan_start(u64::MAX);
+    older.or_else(after_foreign).unwrap_or(source.segment_start())
+}
+
+/// Returns the index in `segments` of the first segment whose first batch is readable, and that
+/// batch's timestamp. Returns `None` if there is no such segment.
+async fn first_readable_timestamp<P: Platform>(
+    view: &Rc<LogView<P>>,
+    segments: &[u64],
+) -> Result<Option<(usize, u64)>, PollError> {
+    for (at, segment) in segments.iter().enumerate() {
+        let source = match SegmentSource::open(view, *segment).await {
+            // Skip a missing file. The caller gets the error later if that file may hold the batch.
+            Err(PollError::Io(error)) if error.is_not_found() => continue,
+            opened => opened?,
+        };
+        let origin = source.segment_start();
+        let mut cursor = Cursor::new(source, origin);
+        match cursor.next(&ONE_BATCH).await {
+            Ok(found) => return Ok(found.map(|batch| (at, batch.header.base_timestamp))),
+            Err(fault) if fault.is_localised() => {}
+            Err(fault) => return Err(error_with_resume_offset(&cursor, fault).await),
+        }
+    }
+    Ok(None)
+}
+
+/// Scans from `start`, and returns the offset of the first batch at or after `time`.
+async fn scan_for_time<P: Platform>(
+    source: SegmentSource<P>,
+    start: ReadPosition,
+    time: u64,
+) -> Result<Option<u64>, PollError> {
+    let after = source.view.segments.borrow().after(source.segment);
+    let demand =
+        ReadDemand { bytes: source.view.config.index_step, until_offset: u64::MAX, ..ONE_BATCH };
+    let mut cursor = Cursor::new(source, start);
+    loop {
+        let is_at_index_entry = cursor.is_at_index_entry();
+        match cursor.next(&demand).await.map(|found| found.map(|batch| batch.header)) {
+            // The index entry is wrong, or its batch is damaged.
+            Err(fault) if fault.is_localised() && is_at_index_entry => cursor.step_back(),
+            Err(fault) => return Err(error_with_resume_offset(&cursor, fault).await),
+            // The index entry wrongly claimed to be older than `time`, so an earlier batch may
+            // match.
+            Ok(Some(batch)) if batch.base_timestamp >= time && is_at_index_entry => {
+                cursor.step_back()
+            }
+            Ok(Some(batch)) if batch.base_timestamp >= time => return Ok(Some(batch.base_offset)),
+            // Continue, unless this batch reaches the next segment's first offset. It is then the
+            // last one, even if the file has more bytes.
+            Ok(Some(batch)) if after.is_none() || batch.end_offset() != after => {}
+            Ok(_) => return Ok(None),
+        }
+    }
+}

@@ -1,0 +1,183 @@
+//! Decides which segments count as published after the bucket's manifest was read. Performs no I/O.
+
+use corelog_format::tier::{Fork, RemoteManifest, RemoteSegment};
+
+use super::manifest_rebuild::upload_id;
+
+/// A sealed segment with local files.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct LocalSegment {
+    pub(crate) base: u64,
+    pub(crate) end: u64,
+    pub(crate) bytes: Option<u64>,
+    /// The timestamp of the last batch, if that batch is readable and was not adopted from another
+    /// server.
+    pub(crate) last_timestamp: Option<u64>,
+    /// The batch that ends at `end` is damaged or missing.
+    pub(crate) has_damaged_end: bool,
+}
+
+/// The local files of a log.
+pub(crate) struct LocalLog {
+    pub(crate) sealed: Vec<LocalSegment>,
+    /// The first offset of the active segment.
+    pub(crate) active_base: u64,
+    pub(crate) forks: Vec<Fork>,
+}
+
+impl LocalLog {
+    pub(crate) fn containing(&self, offset: u64) -> Option<&LocalSegment> {
+        let file = self.sealed.get(self.sealed.partition_point(|file| file.end <= offset));
+        file.filter(|file| file.base <= offset)
+    }
+
+    /// Whether a local file continues after the last batch of the remote `segment`.
+    pub(crate) fn extends_beyond(&self, segment: &RemoteSegment) -> bool {
+        self.containing(segment.end - 1).is_some_and(|file| {
+            let is_longer = file.base == segment.base && file.bytes > Some(segment.bytes);
+            file.end > segment.end && (!file.has_damaged_end || is_longer)
+        })
+    }
+
+    /// True if a file has the offsets, the length and the last timestamp of `segment`.
+    pub(crate) fn has_matching_file(&self, segment: &RemoteSegment) -> bool {
+        self.containing(segment.base).is_some_and(|file| {
+            (file.base, file.end, file.bytes) == (segment.base, segment.end, Some(segment.bytes))
+                && (segment.is_damaged
+                    || file.last_timestamp.is_none_or(|last| last == segment.last_timestamp))
+        })
+    }
+}
+
+/// Returns the retained segments of the bucket's manifest (`stored`) and of its local copy
+/// (`known`). If both list an upload of the same offsets, the later upload wins.
+pub(crate) fn union(stored: &RemoteManifest, known: &RemoteManifest) -> Vec<RemoteSegment> {
+    let is_replaced = |segment: &RemoteSegment, other: &RemoteManifest| {
+        let mut overlapping = other.from(segment.base).iter().take_while(|s| s.base < segment.end);
+        overlapping.any(|other| upload_id(other) > upload_id(segment))
+    };
+    let start = stored.start.max(known.start);
+    let ours = known.from(start).iter().filter(|segment| !is_replaced(segment, stored));
+    let theirs = stored.from(start).iter().filter(|segment| !is_replaced(segment, known));
+    let mut all: Vec<RemoteSegment> = ours.chain(theirs).copied().collect();
+    all.sort_by_key(|segment| segment.base);
+    all.dedup_by_key(|segment| segment.base);
+    all
+}
+
+/// Returns the segments of the [`union`] that belong to the local log. The local segments after
+/// them still have to be uploaded.
+///
+/// # Errors
+/// The offset at which `stored` diverges from the local log.
+pub(crate) fn merge(
+    stored: &RemoteManifest,
+    known: &RemoteManifest,
+    local: &LocalLog,
+) -> Result<Vec<RemoteSegment>, u64> {
+    let first = local.sealed.first().map_or(local.active_base, |first| first.base);
+    if stored.is_ended || stored.start > first {
+        return Err(first);
+    }
+    let mut merged = union(stored, known);
+    let is_known = |segment: &RemoteSegment| known.holding(segment.base) == Some(segment);
+    // Logs that agree on a batch agree on all earlier ones.
+    let agreed = merged.iter().rfind(|s| local.has_matching_file(s)).map_or(0, |last| last.end);
+    for segment in stored.from(agreed).iter().filter(|segment| !is_known(segment)) {
+        let is_excluded = |fork: &Fork| fork.excludes(segment.end, segment.last_timestamp);
+        let was_replaced = merged
+            .binary_search_by_key(&segment.base, |s| s.base)
+            .is_ok_and(|at| merged[at] != *segment);
+        // A local file with a damaged end does not count as diverged. Repair and eviction compare
+        // its remaining batches later.
+        let is_lost_here =
+            local.containing(segment.end - 1).is_some_and(|file| file.has_damaged_end);
+        if local.forks.iter().any(is_excluded)
+            || (segment.end > first && !is_lost_here && !was_replaced)
+        {
+            return Err(segment.base);
+        }
+    }
+    // If one of the local manifest's two slots is damaged, recovery may start from an older durable
+    // mark and reopen a sealed segment for appends. Such a segment must be uploaded again.
+    while merged.pop_if(|last| last.end > local.active_base || local.extends_beyond(last)).is_some()
+    {
+    }
+    Ok(merged)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn remote_segment(base: u64) -> RemoteSegment {
+        let (end, last_timestamp) = (base + 10, base + 9);
+        RemoteSegment { base, end, bytes: 100, last_timestamp, ..RemoteSegment::default() }
+    }
+
+    fn local_segment(base: u64) -> LocalSegment {
+        LocalSegment {
+            base,
+            end: base + 10,
+            bytes: Some(100),
+            last_timestamp: Some(base + 9),
+            has_damaged_end: false,
+        }
+    }
+
+    fn manifest(bases: &[u64]) -> RemoteManifest {
+        let segments = bases.iter().copied().map(remote_segment).collect();
+        RemoteManifest { segments, ..RemoteManifest::default() }
+    }
+
+    fn merged_bases(
+        stored: &[u64],
+        known: &[u64],
+        sealed: &[LocalSegment],
+    ) -> Result<Vec<u64>, u64> {
+        let local = LocalLog {
+            sealed: sealed.into(),
+            active_base: sealed.last().unwrap().end,
+            forks: vec![],
+        };
+        let merged = merge(&manifest(stored), &manifest(known), &local)?;
+        Ok(merged.iter().map(|segment| segment.base).collect())
+    }
+
+    #[test]
+    fn segments_published_by_a_write_with_a_lost_reply_are_kept() {
+        assert_eq!(
+            merged_bases(&[0, 10, 20], &[0], &[local_segment(20), local_segment(30)]),
+            Ok(vec![0, 10, 20])
+        );
+    }
+
+    #[test]
+    fn an_outdated_manifest_gets_the_segments_that_only_the_local_copy_lists() {
+        assert_eq!(
+            merged_bases(&[0], &[0, 10, 20], &[local_segment(20), local_segment(30)]),
+            Ok(vec![0, 10, 20])
+        );
+        assert_eq!(merged_bases(&[], &[0, 10, 20], &[local_segment(20)]), Ok(vec![0, 10, 20]));
+    }
+
+    #[test]
+    fn a_manifest_of_a_different_log_is_refused() {
+        let other = LocalSegment { last_timestamp: Some(77), ..local_segment(10) };
+        assert_eq!(merged_bases(&[0, 10], &[0], &[other]), Err(10));
+        assert_eq!(merged_bases(&[0, 10], &[], &[local_segment(0)]), Err(10));
+        let local = LocalLog { sealed: vec![local_segment(0)], active_base: 10, forks: vec![] };
+        let trimmed = RemoteManifest { start: 10, ..manifest(&[]) };
+        assert_eq!(merge(&trimmed, &manifest(&[]), &local), Err(0));
+    }
+
+    #[test]
+    fn a_remote_segment_is_kept_if_lost_locally_and_dropped_if_continued_locally() {
+        let before_gap = LocalSegment { end: 20, has_damaged_end: true, ..local_segment(0) };
+        assert_eq!(merged_bases(&[0, 10], &[], &[before_gap]), Ok(vec![0, 10]));
+        assert_eq!(merged_bases(&[0, 10], &[0, 10], &[before_gap]), Ok(vec![0, 10]));
+        let grown = LocalSegment { end: 25, bytes: Some(150), ..local_segment(10) };
+        assert_eq!(merged_bases(&[0, 10], &[0, 10], &[grown]), Ok(vec![0]));
+        assert_eq!(merged_bases(&[0, 10], &[0, 10], &[local_segment(0)]), Ok(vec![0]));
+    }
+}

@@ -1,0 +1,150 @@
+//! Damage above the durable mark, in a log whose large batches bypassed the journal.
+
+use corelog_format::JOURNAL_RING_AT;
+use corelog_io::sim::{Fault, Sim, errno};
+
+use super::damage::assert_gap;
+use super::test_shard::{JOURNAL_FILE, ShardSetup, TestShard};
+use crate::common::Model;
+
+const SMALL_PAYLOAD: usize = 3_000;
+const LARGE_PAYLOAD: usize = 70_000;
+
+/// Appends one durable batch per entry of `sizes`, then restarts with the durable mark below them
+/// all and a bit flipped in each batch whose index is in `damaged`.
+fn restart_with_damage<'a>(sim: &'a Sim, sizes: &[usize], damaged: &[usize]) -> TestShard<'a> {
+    TestShard::try_open(sim, ShardSetup::new(1), kill_and_damage(sim, sizes, damaged)).unwrap()
+}
+
+pub(crate) fn kill_and_damage(sim: &Sim, sizes: &[usize], damaged: &[usize]) -> Vec<Model> {
+    let mut shard = ShardSetup::new(1).start(sim);
+    let initial_manifest = sim.disk().contents("/p0/manifest").unwrap();
+    let mut head = None;
+    for &size in sizes {
+        shard.append_rounds(1, 0..1, size);
+        head.get_or_insert_with(|| {
+            sim.disk().contents(JOURNAL_FILE).unwrap()[..JOURNAL_RING_AT as usize].to_vec()
+        });
+        // After a large batch, the partition bypasses the journal for a while. Wait until it uses
+        // the journal again.
+        shard.sleep(1_500);
+    }
+    let end =
+        |last: &usize| shard.models[0].batches[..=*last].iter().map(|it| it.0.len() as u64).sum();
+    let ends: Vec<u64> = damaged.iter().map(end).collect();
+    sim.disk().process_kill(1);
+    sim.disk().put("/p0/manifest", &initial_manifest).unwrap();
+    sim.disk().overwrite(JOURNAL_FILE, 0, &head.unwrap()).unwrap();
+    for end in ends {
+        sim.disk().flip_bit(format!("/p0/{:020}.log", 0), end - 10, 3).unwrap();
+    }
+    shard.models
+}
+
+#[test]
+fn damage_in_a_large_batch_loses_only_that_batch() {
+    // With 20 large batches, the log continues in a later segment.
+    for (large, lost) in [(3, 0), (3, 1), (3, 2), (20, 1)] {
+        let sim = Sim::new(lost as u64);
+        let mut shard = restart_with_damage(
+            &sim,
+            &[vec![LARGE_PAYLOAD; large], vec![SMALL_PAYLOAD; 2]].concat(),
+            &[lost],
+        );
+        assert_eq!(shard.replayed_batches(), [2]);
+        assert_ne!(shard.reports[0].damage, []);
+        assert_gap(&sim, &shard, 0, lost);
+        shard.append_rounds(1, 0..1, SMALL_PAYLOAD);
+        assert_gap(&sim, &shard.cut_power(), 0, lost);
+    }
+}
+
+#[test]
+fn damage_in_a_journaled_batch_is_reported_and_loses_nothing() {
+    for damaged in [&[0][..], &[1], &[0, 1, 3]] {
+        let sim = Sim::new(1);
+        let shard = restart_with_damage(
+            &sim,
+            &[
+                SMALL_PAYLOAD,
+                SMALL_PAYLOAD,
+                LARGE_PAYLOAD,
+                SMALL_PAYLOAD,
+                LARGE_PAYLOAD,
+                SMALL_PAYLOAD,
+            ],
+            damaged,
+        );
+        assert!(sim.disk().exists(shard.reports[0].altered.as_ref().unwrap()));
+        shard.assert_survives();
+    }
+}
+
+#[test]
+fn the_batches_after_the_damage_are_rewritten_before_they_count_as_durable() {
+    let sim = Sim::new(1);
+    let shard = restart_with_damage(
+        &sim,
+        &[LARGE_PAYLOAD, LARGE_PAYLOAD, SMALL_PAYLOAD, LARGE_PAYLOAD],
+        &[0],
+    );
+    let report = &shard.reports[0];
+    assert!(
+        report.rewritten_bytes > 2 * LARGE_PAYLOAD as u64 && report.quarantined.is_empty(),
+        "{report:?}"
+    );
+    assert_gap(&sim, &shard.cut_power(), 0, 0);
+}
+
+#[test]
+fn two_damaged_batches_cause_truncation_and_a_journal_replay() {
+    for second in [2, 4] {
+        let sim = Sim::new(1);
+        let shard = restart_with_damage(
+            &sim,
+            &[LARGE_PAYLOAD, LARGE_PAYLOAD, SMALL_PAYLOAD, SMALL_PAYLOAD, LARGE_PAYLOAD],
+            &[0, second],
+        );
+        assert_eq!((shard.replayed_batches(), shard.reports[0].altered.is_some()), (vec![2], true));
+    }
+}
+
+/// Injects `fault` at each disk operation of the startup in turn, ends the run with `crash`, and
+/// checks that the next startup loses nothing.
+fn assert_restore_survives(fault: impl Fn() -> Fault, crash: impl Fn(&Sim, u64)) {
+    for nth in 1.. {
+        let sim = Sim::new(nth);
+        let models = kill_and_damage(
+            &sim,
+            &[SMALL_PAYLOAD, SMALL_PAYLOAD, LARGE_PAYLOAD, SMALL_PAYLOAD],
+            &[1],
+        );
+        let batch = models[0].batches[0].0.len();
+        let damaged = sim.disk().contents(format!("/p0/{:020}.log", 0)).unwrap();
+        let fault = sim.disk().inject(fault().on("/p0").from_nth(nth));
+        let first = TestShard::try_open(&sim, ShardSetup::new(1), models.clone());
+        if sim.disk().hits(fault) == 0 {
+            return assert!(nth > 20);
+        }
+        crash(&sim, nth);
+        drop(first);
+        sim.disk().lift_all();
+        TestShard::try_open(&sim, ShardSetup::new(1), models).unwrap().assert_survives();
+        let evidence = sim.disk().contents(format!("/p0/quarantine/{:020}.altered", 1)).unwrap();
+        assert!(evidence == damaged[batch..2 * batch], "operation {nth}");
+    }
+}
+
+#[test]
+fn an_interrupted_restore_from_the_journal_loses_nothing() {
+    assert_restore_survives(Fault::halt, |sim, seed| sim.disk().process_kill(seed));
+    assert_restore_survives(Fault::halt, |sim, seed| sim.disk().power_cut(seed));
+}
+
+#[test]
+fn a_full_disk_postpones_the_restore_from_the_journal() {
+    for times in [1, 1_000] {
+        let full = || Fault::fail(errno::ENOSPC).times(times);
+        assert_restore_survives(full, |sim, seed| sim.disk().power_cut(seed));
+    }
+}
